@@ -83,7 +83,7 @@ const PLANTS: [Plant; 16] = [
     Plant {
         name: "a scrub passes page files by",
         file: "crates/storage/segstore/src/repair/scrub.rs",
-        from: "let waiting = segment.read().files.iter().map(Arc::downgrade).collect();",
+        from: "let waiting = local_files(&segment).iter().map(Arc::downgrade).collect();",
         to: "let waiting = VecDeque::new();",
     },
     Plant {

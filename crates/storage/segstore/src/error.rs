@@ -4,6 +4,13 @@ use env::{DiskError, ErrorKind};
 use types::{Lsn, SegmentId};
 use wire::Refusal;
 
+/// The reason for which a read is refused until [`Store::fetch`](crate::Store::fetch) has been called for its page.
+pub const NOT_DOWNLOADED: &str = "the page has not been downloaded from the backup yet";
+
+pub(crate) fn not_downloaded() -> StoreError {
+    StoreError::Invalid(NOT_DOWNLOADED.to_owned())
+}
+
 /// Why the store did not do what was asked.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
@@ -55,6 +62,10 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    pub(crate) fn is_not_downloaded(&self) -> bool {
+        matches!(self, StoreError::Invalid(why) if why == NOT_DOWNLOADED)
+    }
+
     /// Whether there was no room on the disk, and nothing else is wrong.
     #[must_use]
     pub fn is_full(&self) -> bool {

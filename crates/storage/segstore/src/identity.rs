@@ -8,7 +8,7 @@ use types::{ClusterId, Incarnation, NodeId};
 use crate::error::StoreError;
 
 /// Version of everything a store writes.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 /// The oldest version that opens in place.
 const FORMAT_OLDEST: u32 = 4;
 

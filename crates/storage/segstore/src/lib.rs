@@ -6,10 +6,10 @@
 //! Formats: `FORMAT.md`. Rules S1 and on: `README.md`.
 //!
 //! Reading order, each part using only those before it:
-//! 1. Basics: [`error`], [`options`], [`identity`], `sync`, `codec`, `throttle`, `keys`.
+//! 1. Basics: [`error`], [`options`], [`identity`], `sync`, `parallel`, `codec`, `throttle`, `keys`.
 //! 2. Data structures: `log`, [`entry`], `pages`, `index`, `segment`, `compaction`.
 //! 3. The [`store`], which holds them.
-//! 4. Its operations: `read`, `background`, `repair`, `copy`, [`seed`], [`stats`].
+//! 4. Its operations: `read`, `background`, `repair`, `copy`, [`seed`], `saved`, [`stats`].
 
 mod background;
 mod codec;
@@ -23,8 +23,11 @@ mod keys;
 mod log;
 pub mod options;
 mod pages;
+mod parallel;
 mod read;
 mod repair;
+#[doc(hidden)]
+pub mod saved;
 pub mod seed;
 mod segment;
 pub mod stats;
@@ -51,7 +54,8 @@ pub use store::{Chain, RestoredSegment, ScanPage, Store};
 
 /// Pages that are still in an object store, after a lazy restore (S23).
 pub mod image {
-    pub use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED};
+    pub use crate::error::NOT_DOWNLOADED;
+    pub use crate::pages::stub::IMAGE_RECORD;
     pub use crate::seed::download::ImageSource;
 }
 

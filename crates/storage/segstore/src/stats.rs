@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use types::SegmentId;
 
 use crate::index::Index;
+use crate::pages::file::distinct;
 use crate::store::Store;
 use crate::sync::lock;
 
@@ -62,7 +63,7 @@ pub struct Usage {
 
 impl Usage {
     pub(crate) fn of(segment: SegmentId, index: &Index) -> Usage {
-        let file_bytes = index.files.iter().map(|file| file.meta.stored).sum();
+        let file_bytes = distinct(&index.files).map(|file| file.local_bytes()).sum();
         Usage { segment, file_bytes, log_bytes: index.log_bytes }
     }
 }
@@ -71,9 +72,9 @@ impl Stats {
     pub(crate) fn add(&mut self, index: &Index) {
         self.unflushed_bytes += index.bytes;
         self.damaged += u64::from(index.is_damaged());
-        for file in index.files.iter() {
+        for file in distinct(&index.files) {
             self.files += 1;
-            self.file_bytes += file.meta.stored;
+            self.file_bytes += file.local_bytes();
             self.images += file.meta.images;
             self.deltas += file.meta.deltas;
         }

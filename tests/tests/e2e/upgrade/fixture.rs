@@ -112,7 +112,7 @@ fn check_release_refuses(release: &Build, node: &Path) -> Result<()> {
     command.args(["node", "--name=a1", "--az=a", "--listen=127.0.0.1:0", "--control", &control]);
     let output = command.arg("--dir").arg(node).output()?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success() && said.contains("has format 5"), "{said}");
+    ensure!(!output.status.success() && said.contains("has format 6"), "{said}");
     ensure!(!before.is_empty() && listing()? == before, "the release changed the directory");
     Ok(())
 }

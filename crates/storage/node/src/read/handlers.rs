@@ -20,6 +20,8 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 const CHUNK_BYTES_MAX: u32 = 8 << 20;
 /// Nodes that speak this wire version or a later one read store format 5.
 const STORE_5_WIRE_VERSION: u16 = 3;
+/// The same for store format 6.
+const STORE_6_WIRE_VERSION: u16 = 5;
 
 /// Files pinned for each connection that asked for a manifest.
 pub(crate) type Exports = BTreeMap<(ConnectionId, SegmentId), Export>;
@@ -158,6 +160,7 @@ fn manifest(
     }
     let export = match version {
         Some(..STORE_5_WIRE_VERSION) => shared.store.export_as_v4(segment),
+        Some(STORE_5_WIRE_VERSION..STORE_6_WIRE_VERSION) => shared.store.export_as_v5(segment),
         _ => shared.store.export(segment),
     };
     let export = export.map_err(|error| error.refusal(Lsn::ZERO))?;

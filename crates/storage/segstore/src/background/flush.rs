@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use types::SegmentId;
+use types::{Lsn, SegmentId};
 
 use crate::compaction::Work;
 use crate::compaction::fold::Folder;
@@ -32,9 +32,19 @@ impl Store {
         work: &mut Work,
         segment: &Arc<Segment>,
     ) -> Result<bool, StoreError> {
+        self.flush_through(work, segment, Lsn::MAX)
+    }
+
+    /// The same, for parts that end at or below `limit`.
+    pub(crate) fn flush_through(
+        &self,
+        work: &mut Work,
+        segment: &Arc<Segment>,
+        limit: Lsn,
+    ) -> Result<bool, StoreError> {
         let (upto, flushed, low_water, files, deletes) = {
             let index = segment.read();
-            let (upto, flushed) = (index.flush_point(), index.flushed);
+            let (upto, flushed) = (index.flush_point_below(limit), index.flushed);
             let wanted = |d: &&RangeDelete| d.span.end > flushed && d.span.end <= upto;
             let deletes: Vec<_> = index.deletes.iter().filter(wanted).cloned().collect();
             let low_water = index.state.low_water.min(upto);

@@ -12,7 +12,7 @@ use crate::compaction::policy::{self, DELTA_LAYERS_MAX};
 use crate::compaction::{Merge, Work};
 use crate::error::StoreError;
 use crate::keys::Keys;
-use crate::pages::stub::stub;
+use crate::pages::stub::is_downloading;
 use crate::pages::{Layers, PageFile};
 use crate::segment::NewFiles;
 use crate::store::Store;
@@ -120,8 +120,9 @@ impl Store {
         frees: impl FnOnce() -> Vec<u64>,
     ) -> Option<Merge> {
         let layers = Layers::of(files);
-        if stub(files).is_some() {
-            return merge_above(layers.delta_layers);
+        if is_downloading(files) {
+            let local = layers.delta_layers.iter().take_while(|file| file.as_remote().is_none());
+            return merge_above(&layers.delta_layers[..local.count()]);
         }
         let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
         let frees = frees();

@@ -110,7 +110,7 @@ impl Store {
     }
 
     fn remove_obsolete_file(&self, work: &mut Work) -> Result<bool, StoreError> {
-        let unused = |(_, file): &(Arc<Segment>, Arc<PageFile>)| Arc::strong_count(file) == 1;
+        let unused = |(_, file): &(Arc<Segment>, Arc<PageFile>)| !file.is_in_use();
         let Some(at) = work.obsolete_files.iter().position(unused) else { return Ok(false) };
         let (segment, file) = work.obsolete_files.swap_remove(at);
         env::recipes::remove_all(&*self.disk, &segment.dir, &[file.name()])

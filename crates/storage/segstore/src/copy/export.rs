@@ -8,7 +8,7 @@ use types::{History, SegmentId};
 
 use crate::error::StoreError;
 use crate::pages::PageFile;
-use crate::pages::block::Layout;
+use crate::segment::manifest::Version;
 use crate::store::Store;
 
 /// A segment's files, pinned while this lives, to be copied by a peer.
@@ -45,7 +45,16 @@ impl Store {
     /// # Errors
     /// No such segment, or its files are damaged.
     pub fn export(&self, id: SegmentId) -> Result<Export, StoreError> {
-        self.export_as(id, Layout::V5)
+        self.export_as(id, Version::V6)
+    }
+
+    /// The same for a node that reads only store formats up to 5.
+    ///
+    /// # Errors
+    /// Also while the segment has files that such a node cannot use; ask again later.
+    #[doc(hidden)]
+    pub fn export_as_v5(&self, id: SegmentId) -> Result<Export, StoreError> {
+        self.export_as(id, Version::V5)
     }
 
     /// The same for a node that reads only store format 4: it gets the files uncompressed.
@@ -58,10 +67,10 @@ impl Store {
                 "segment {id} is encrypted, which the requesting node does not support; upgrade it"
             )));
         }
-        self.export_as(id, Layout::V4)
+        self.export_as(id, Version::V4)
     }
 
-    fn export_as(&self, id: SegmentId, version: Layout) -> Result<Export, StoreError> {
+    fn export_as(&self, id: SegmentId, version: Version) -> Result<Export, StoreError> {
         let segment = self.segment(id)?;
         // Under the manifest's lock, so that list and files are of one moment.
         let manifest = segment.manifest();
@@ -70,6 +79,11 @@ impl Store {
             let what = format!("segment {id}");
             return Err(StoreError::Damaged { what, why });
         }
+        if version < Version::V6 && !manifest.addresses.is_empty() {
+            return Err(StoreError::Invalid(format!(
+                "segment {id} is still being downloaded from its backup; the requesting node must wait for that, or be upgraded"
+            )));
+        }
         let lives = self.longer_retained() / self.options.log_file_bytes;
         self.copied_until.store(self.lives.newest() + lives, Ordering::Relaxed);
         let mut said = manifest.clone();
@@ -77,7 +91,7 @@ impl Store {
         let files = index.files.to_vec();
         drop((index, manifest));
         let manifest = Bytes::from(self.keys.attach(&said.files, said.encode_as(version)));
-        let as_v4 = (version == Layout::V4).then_some(id);
+        let as_v4 = (version == Version::V4).then_some(id);
         Ok(Export { manifest, history: said.state.history, files, as_v4 })
     }
 }

@@ -3,7 +3,7 @@
 //! Rule S9: nothing is installed before every block of every file has passed its checks against the segment
 //! that it is meant for. The source is not trusted.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -67,6 +67,12 @@ pub struct Install {
     throttle: Arc<Throttle>,
     claim: Claim,
     source: Manifest,
+    /// The files that are copied, each once, as the source has them.
+    wanted: Vec<FileMeta>,
+    /// The number here of each of the source's files.
+    numbers: BTreeMap<u64, u64>,
+    /// Files that the source has yet to download. They are remote here too.
+    remote: Vec<Arc<PageFile>>,
     /// The source's files under their numbers here, in the source's order: those still to come.
     targets: VecDeque<(FileMeta, Target)>,
     /// Those that are here, every block of them checked; not durable yet.
@@ -87,7 +93,7 @@ impl Install {
     /// What to ask for next; `None` when all has been asked for.
     pub fn want(&mut self) -> Option<Want> {
         let (at, offset) = self.asked;
-        let file = self.source.files.get(at)?;
+        let file = self.wanted.get(at)?;
         let length = length_at(file, offset);
         let next = offset + u64::from(length);
         self.asked = if next < file.stored { (at, next) } else { (at + 1, 0) };
@@ -157,7 +163,7 @@ impl Store {
             segment.read().files.iter().map(|file| file.name()).collect();
         // Whoever still reads one of these may have to open it again (S28).
         let obsolete = work.obsolete_files.iter().filter(|(of, _)| of.id == segment.id);
-        let in_use = obsolete.map(|(_, file)| file).filter(|file| Arc::strong_count(file) > 1);
+        let in_use = obsolete.map(|(_, file)| file).filter(|file| file.is_in_use());
         let repairs = work.repairs.iter().filter(|repair| repair.segment.id == segment.id);
         known.extend(
             in_use.chain(repairs.flat_map(|repair| &repair.patch.file)).map(|file| file.name()),
@@ -203,7 +209,12 @@ impl Store {
         self.abandon_merge(&mut work, id)?;
         // Obsolete files are removed once more later, which is no error.
         self.sweep_dir(&work, &segment)?;
-        let needed = source.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
+        let mut seen = BTreeSet::new();
+        let distinct: Vec<FileMeta> =
+            source.files.iter().copied().filter(|file| seen.insert(file.number)).collect();
+        let is_local = |file: &FileMeta| !source.addresses.contains_key(&file.number);
+        let wanted: Vec<FileMeta> = distinct.iter().copied().filter(is_local).collect();
+        let needed = wanted.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
         if !self.has_space(&segment, needed)? {
             let what = format!(
                 "not enough free space to copy segment {id} from a peer: {needed} bytes needed"
@@ -211,13 +222,24 @@ impl Store {
             return Err(StoreError::Full(what));
         }
         let claim = self.claims.claim(needed);
-        let mut targets = VecDeque::new();
-        for file in &source.files {
+        let (mut targets, mut numbers, mut remote) = (VecDeque::new(), BTreeMap::new(), Vec::new());
+        for file in &distinct {
             let mut meta = FileMeta { number: segment.next_file(), ..*file };
             let format = self.keys.adopt(&peer_keys, &mut meta).map_err(|error| match error {
                 StoreError::Disk(error) => self.replaced(&error),
                 other => other,
             })?;
+            numbers.insert(file.number, meta.number);
+            if let Some(address) = source.addresses.get(&file.number).cloned() {
+                remote.push(Arc::new(PageFile::remote(
+                    &self.descriptors,
+                    &segment.dir,
+                    format,
+                    meta,
+                    address,
+                )));
+                continue;
+            }
             let opened = self.disk.open(&segment.dir.join(file_name(meta.number)), Mode::Create)?;
             targets.push_back((meta, (opened, format)));
         }
@@ -228,6 +250,9 @@ impl Store {
             throttle: Arc::clone(&self.throttle),
             claim,
             source,
+            wanted,
+            numbers,
+            remote,
             targets,
             files: Vec::new(),
             asked: (0, 0),
@@ -268,14 +293,17 @@ impl Store {
     }
 
     fn adopt(&self, install: &Install) -> Result<Lsn, StoreError> {
-        let Install { segment, source, targets, files, .. } = install;
+        let Install { segment, source, targets, files, numbers, remote, .. } = install;
         if let Some((meta, _)) = targets.front() {
             return Err(StoreError::Invalid(format!("file {} is not complete", meta.number)));
         }
         for (_, file) in files {
             file.sync().map_err(|error| self.unless_full(&error))?;
         }
-        let files = files.iter().map(|(file, _)| Arc::clone(file)).collect();
+        let here = files.iter().map(|(file, _)| file).chain(remote);
+        let here: BTreeMap<u64, _> = here.map(|file| (file.meta.number, file)).collect();
+        let entry = |meta: &FileMeta| Arc::new(here[&numbers[&meta.number]].with_keys_of(meta));
+        let files = source.files.iter().map(entry).collect();
         let mut work = self.work();
         // It may have been dropped meanwhile, and its directory be gone: no error of the disk.
         self.still_held(segment)?;
@@ -322,6 +350,7 @@ mod tests {
             fresh: false,
         };
         let file = |(low, high): &(u64, u64)| FileMeta {
+            number: *high,
             low: Lsn(*low),
             high: Lsn(*high),
             ..FileMeta::default()
@@ -341,6 +370,7 @@ mod tests {
             horizon,
             next_file,
             files,
+            addresses: BTreeMap::new(),
         }
     }
 

@@ -20,6 +20,7 @@ use crate::entry::SegmentState;
 use crate::log::{Location, Position};
 use crate::pages::PageFile;
 use crate::pages::deletes::Deletes;
+use crate::pages::stub::remote_objects;
 use crate::pages::version::{Found, RangeDelete, Version, What, newest_delete};
 
 /// A batch in the log with live parts.
@@ -53,6 +54,8 @@ pub(crate) struct Index {
     pub(crate) horizon: Lsn,
     /// Newest first.
     pub(crate) files: Arc<Vec<Arc<PageFile>>>,
+    /// What of `files` is still to be downloaded. Every read asks.
+    pub(crate) remote_objects: u64,
     /// Versions above those in `frozen`, and no others while there are any: a read meets it first.
     table: Table,
     frozen: Option<Frozen>,
@@ -91,6 +94,7 @@ impl Index {
             state_at: Position::default(),
             flushed,
             horizon,
+            remote_objects: remote_objects(&files),
             files: Arc::new(files),
             table: Table::default(),
             frozen: None,
@@ -290,8 +294,19 @@ impl Index {
 
     /// Up to where the next flush goes: where the last one was to go, if a full disk kept it from that.
     pub(crate) fn flush_point(&self) -> Lsn {
+        self.flush_point_below(Lsn::MAX)
+    }
+
+    /// The same for a flush that is to take no part above `limit`.
+    pub(crate) fn flush_point_below(&self, limit: Lsn) -> Lsn {
         let frozen = self.frozen.as_ref().filter(|_| !self.is_replaced());
-        frozen.map_or_else(|| self.flushable().0, |frozen| frozen.upto)
+        let below = || self.links.prefix(self.flushable().0.min(limit));
+        frozen.map_or_else(|| below().map_or(self.flushed, |(end, _)| end), |frozen| frozen.upto)
+    }
+
+    /// Whether a part that ends at or below `end` is held without a gap and not flushed.
+    pub(crate) fn has_parts_through(&self, end: Lsn) -> bool {
+        self.links.prefix(end).is_some()
     }
 
     /// Bytes of parts that wait for what peers have: for parts before them, or for files.
@@ -336,6 +351,7 @@ impl Index {
 
     /// Puts a new set of files in place that holds everything up to `flushed`.
     pub(crate) fn publish(&mut self, files: Vec<Arc<PageFile>>, flushed: Lsn, horizon: Lsn) {
+        self.remote_objects = remote_objects(&files);
         self.files = Arc::new(files);
         self.horizon = self.horizon.max(horizon);
         if flushed <= self.flushed {
@@ -411,7 +427,7 @@ impl Index {
 
     /// Goes on without its files, as if it had never had any.
     pub(crate) fn begin_again(&mut self) {
-        self.files = Arc::default();
+        (self.files, self.remote_objects) = Default::default();
         (self.flushed, self.horizon) = (Lsn::ZERO, Lsn::ZERO);
         self.links.restart(Lsn::ZERO);
     }

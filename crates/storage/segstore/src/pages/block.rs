@@ -3,6 +3,8 @@
 //! Every block and section ends with a checksum seeded with the segment, the file's birth number and
 //! its own offset, so that right bytes in the wrong place do not pass.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
@@ -27,6 +29,16 @@ pub(crate) enum Layout {
     /// Blocks are packed, and may be encrypted.
     #[default]
     V5 = 5,
+}
+
+impl Layout {
+    pub(crate) fn from_byte(byte: u8) -> Result<Layout, Malformed> {
+        match byte {
+            4 => Ok(Layout::V4),
+            5 => Ok(Layout::V5),
+            _ => Err(Malformed("unknown page file layout")),
+        }
+    }
 }
 
 fn footer_magic(layout: Layout) -> [u8; 8] {
@@ -139,6 +151,13 @@ pub(crate) struct BlockAt {
     pub(crate) plain: u32,
 }
 
+impl BlockAt {
+    /// Its offsets in the file.
+    pub(crate) fn bytes(&self) -> Range<u64> {
+        self.offset..self.offset + u64::from(self.length)
+    }
+}
+
 pub(crate) fn put_index(blocks: &[BlockAt], layout: Layout) -> Vec<u8> {
     let mut out = Vec::with_capacity(blocks.len() * (INDEX_ENTRY_V4 + 4));
     for block in blocks {
@@ -214,12 +233,21 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
+    pub(crate) fn sections(&self) -> [Section; 3] {
+        [self.index, self.filter, self.deletes]
+    }
+
+    /// Where the sections begin.
+    pub(crate) fn start(&self) -> u64 {
+        self.index.offset.min(self.filter.offset).min(self.deletes.offset)
+    }
+
     pub(crate) fn encode(&self, binding: Binding, layout: Layout, offset: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER);
         out.extend_from_slice(&footer_magic(layout));
         put_segment(&mut out, binding.segment);
         out.extend_from_slice(&binding.birth.to_le_bytes());
-        for section in [self.index, self.filter, self.deletes] {
+        for section in self.sections() {
             out.extend_from_slice(&section.offset.to_le_bytes());
             out.extend_from_slice(&section.length.to_le_bytes());
         }

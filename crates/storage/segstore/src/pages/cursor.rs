@@ -1,4 +1,4 @@
-//! Reads a page file in key order, one block in memory at a time.
+//! Reads a page file in key order, one block in memory at a time. It sees only the keys of the file's entry.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Cursor {
         from: &PageKey,
         without: BTreeSet<u64>,
     ) -> Result<Cursor, StoreError> {
-        let loaded = file.loaded()?;
+        let (loaded, from) = (file.loaded()?, &file.meta.clip(&(*from..PageKey::MAX)).start);
         let next_block = loaded.blocks.partition_point(|b| b.first < *from).saturating_sub(1);
         let entries = VecDeque::new();
         let mut cursor =
@@ -49,8 +49,11 @@ impl Cursor {
 
     /// Key of the next entry.
     pub(crate) fn peek(&mut self) -> Result<Option<PageKey>, StoreError> {
+        let until = self.file.meta.slice.and_then(|slice| slice.until);
+        let is_own = |key: &PageKey| until.is_none_or(|until| *key < until);
         while self.entries.is_empty() {
-            let Some(at) = self.loaded.blocks.get(self.next_block) else { return Ok(None) };
+            let next = self.loaded.blocks.get(self.next_block);
+            let Some(at) = next.filter(|at| is_own(&at.first)) else { return Ok(None) };
             if !self.without.contains(&at.offset) {
                 let block = self.file.block(at)?;
                 self.original = Original::of(&block, self.file.meta.from.is_some());
@@ -59,7 +62,7 @@ impl Cursor {
             }
             self.next_block += 1;
         }
-        Ok(self.entries.front().map(|(key, _)| *key))
+        Ok(self.entries.front().map(|(key, _)| *key).filter(is_own))
     }
 
     /// Moves every version of `key`, if it is next, to `out`.

@@ -38,9 +38,14 @@ impl Descriptors {
 
     /// Takes over a file that is open.
     pub(crate) fn add(self: &Arc<Self>, file: Arc<dyn File>) -> Descriptor {
-        let descriptor = Descriptor { all: Arc::clone(self), slot: Arc::default() };
+        let descriptor = self.add_closed();
         self.keep(&descriptor.slot, file);
         descriptor
+    }
+
+    /// For a file that is opened when it is first read.
+    pub(crate) fn add_closed(self: &Arc<Self>) -> Descriptor {
+        Descriptor { all: Arc::clone(self), slot: Arc::default() }
     }
 
     fn keep(&self, slot: &Arc<Mutex<Slot>>, file: Arc<dyn File>) {

@@ -72,16 +72,29 @@ impl Keys {
     /// Seals the key of a peer's file for this store, in `meta` too.
     pub(crate) fn adopt(&self, peer: &PeerKeys, meta: &mut FileMeta) -> Result<Format, StoreError> {
         let (binding, volume) = (meta.binding(), meta.origin.volume);
-        let mut format = Format { binding, layout: meta.layout, key: None };
-        let Some(sealed) = meta.key else { return Ok(format) };
         let lacking =
             || StoreError::Invalid("the peer sent no key for one of its files".to_owned());
-        let theirs =
-            peer.0.get(&volume).and_then(|key| FileKey::open(sealed, key.clone(), binding));
-        let theirs = theirs.ok_or_else(lacking)?;
-        let ours = FileKey::seal(theirs.key, self.ensure(volume)?.ok_or_else(lacking)?, binding);
-        meta.key = Some(ours.sealed);
-        format.key = Some(ours);
-        Ok(format)
+        let open = |sealed| {
+            let key =
+                peer.0.get(&volume).and_then(|key| FileKey::open(sealed, key.clone(), binding));
+            key.map(|theirs| theirs.key).ok_or_else(lacking)
+        };
+        self.adopt_key(meta.key.map(open).transpose()?, meta)
+    }
+
+    /// Seals a file's key for this store, in `meta` too.
+    pub(crate) fn adopt_key(
+        &self,
+        key: Option<Key>,
+        meta: &mut FileMeta,
+    ) -> Result<Format, StoreError> {
+        let (binding, volume) = (meta.binding(), meta.origin.volume);
+        let seal = |key| -> Result<FileKey, StoreError> {
+            let ours = self.ensure(volume)?.ok_or_else(|| self.do_not_fit(volume))?;
+            Ok(FileKey::seal(key, ours, binding))
+        };
+        let key = key.map(seal).transpose()?;
+        meta.key = key.as_ref().map(|key| key.sealed);
+        Ok(Format { binding, layout: meta.layout, key })
     }
 }

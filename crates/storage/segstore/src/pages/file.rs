@@ -1,25 +1,31 @@
 //! A finished page file: lookups by key. Index and filter are read on first use, so that opening a
 //! store does not depend on how much it holds. Whatever fails a check is remembered here ([`Bad`]).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
-use env::{DiskError, ErrorKind, Mode};
+use encryption::Key;
+use env::{DiskError, ErrorKind, File, Mode};
 use types::{Engine, Lsn, PageKey};
 
 use super::bad::{Bad, after};
 use super::block::{self, BlockAt, FOOTER, Footer, Section};
 use super::deletes::Deletes;
 use super::descriptors::{Descriptor, Descriptors};
+use super::file_key::FileKey;
 use super::format::{Decoded, Format, plain_length};
+use super::medium::{Medium, ReadRange, read_backup};
 use super::meta::{FileMeta, file_name};
 use super::ranges::{BlockRange, Entries, Ranges};
+use super::remote::Remote;
 use super::version::{Found, Place, Version, newest_delete};
 use crate::codec::Malformed;
-use crate::error::StoreError;
+use crate::error::{StoreError, not_downloaded};
 use crate::keys::Keys;
+use crate::sync::lock;
 
 /// More blocks of one key are searched instead of read one by one.
 const WALKED_BLOCKS_MAX: usize = 8;
@@ -27,17 +33,22 @@ const WALKED_BLOCKS_MAX: usize = 8;
 /// Most bytes read at once.
 const BYTES_MAX: u64 = 8 << 20;
 
-/// A finished page file.
+/// A finished page file, as one entry of a manifest uses it.
 pub(crate) struct PageFile {
-    file: Descriptor,
+    pub(crate) meta: FileMeta,
+    shared: Arc<Shared>,
+}
+
+/// What the entries that name one file have in common.
+struct Shared {
+    medium: Medium,
     path: PathBuf,
     format: Format,
-    pub(crate) meta: FileMeta,
     loaded: Mutex<Option<Arc<Loaded>>>,
     /// The block looked up last, by its offset: the file never changes, and scans and neighbouring
     /// reads ask for it again.
     recent: Mutex<Option<(u64, Entries)>>,
-    pub(super) ranges: Ranges,
+    ranges: Ranges,
     bad: Mutex<Bad>,
 }
 
@@ -46,6 +57,21 @@ pub(crate) struct Loaded {
     pub(crate) blocks: Vec<BlockAt>,
     pub(super) filter: Bytes,
     pub(crate) deletes: Deletes,
+    pub(super) footer: Footer,
+}
+
+impl Loaded {
+    /// The blocks that may have versions of these keys.
+    pub(crate) fn blocks_of(&self, keys: &Range<PageKey>) -> &[BlockAt] {
+        let begun = |key: &PageKey| self.blocks.partition_point(|block| block.first < *key);
+        self.blocks.get(begun(&keys.start).saturating_sub(1)..begun(&keys.end)).unwrap_or_default()
+    }
+}
+
+/// The first entry of each file.
+pub(crate) fn distinct(files: &[Arc<PageFile>]) -> impl Iterator<Item = &Arc<PageFile>> {
+    let mut seen = BTreeSet::new();
+    files.iter().filter(move |file| file.meta.slice.is_none() || seen.insert(file.meta.number))
 }
 
 /// A block's entries, whose bodies are slices of its content.
@@ -56,8 +82,72 @@ pub(crate) struct Block {
 
 impl PageFile {
     pub(crate) fn new(file: Descriptor, path: PathBuf, format: Format, meta: FileMeta) -> PageFile {
+        PageFile::on(Medium::Disk(file, None), path, format, meta)
+    }
+
+    fn on(medium: Medium, path: PathBuf, format: Format, meta: FileMeta) -> PageFile {
         let (loaded, recent, ranges, bad) = Default::default();
-        PageFile { file, path, format, meta, loaded, recent, ranges, bad }
+        let shared = Shared { medium, path, format, loaded, recent, ranges, bad };
+        PageFile { meta, shared: Arc::new(shared) }
+    }
+
+    /// A file that is at this address of a backup, and of which nothing is here yet.
+    pub(crate) fn remote(
+        descriptors: &Arc<Descriptors>,
+        dir: &Path,
+        format: Format,
+        meta: FileMeta,
+        address: Bytes,
+    ) -> PageFile {
+        let medium =
+            Medium::Disk(descriptors.add_closed(), Some(Remote::new(address, meta.stored)));
+        PageFile::on(medium, dir.join(file_name(meta.number)), format, meta)
+    }
+
+    /// A file of a save that is read without a store.
+    pub(crate) fn in_backup(read: ReadRange, meta: FileMeta, key: Option<Key>) -> PageFile {
+        let binding = meta.binding();
+        // No manifest holds this key, so any key may seal it.
+        let key = key.map(|key| FileKey::seal(key, Arc::new(Key::generate()), binding));
+        let path = format!("saved page file {} of segment {}", meta.number, meta.origin).into();
+        let medium = Medium::Backup(read, meta.number as usize);
+        PageFile::on(medium, path, Format { binding, layout: meta.layout, key }, meta)
+    }
+
+    /// The same file, for the keys of this entry.
+    pub(crate) fn with_keys_of(&self, entry: &FileMeta) -> PageFile {
+        let meta = FileMeta { from: entry.from, slice: entry.slice, ..self.meta };
+        PageFile { meta, shared: Arc::clone(&self.shared) }
+    }
+
+    /// Whether anybody but the caller holds the file, through this entry or another.
+    pub(crate) fn is_in_use(self: &Arc<PageFile>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.shared) > 1
+    }
+
+    /// What is known of it while it is not downloaded.
+    pub(crate) fn as_remote(&self) -> Option<&Remote> {
+        let Medium::Disk(_, remote) = &self.shared.medium else { return None };
+        remote.as_ref().filter(|remote| !remote.is_local())
+    }
+
+    /// Bytes that it takes on this disk.
+    pub(crate) fn local_bytes(&self) -> u64 {
+        self.as_remote().map_or(self.meta.stored, Remote::present_bytes)
+    }
+
+    pub(crate) fn key(&self) -> Option<&Key> {
+        self.shared.format.key.as_ref().map(|file| &file.key)
+    }
+
+    /// The local file; none for one that is read without a store.
+    fn local(&self) -> Result<Option<Arc<dyn File>>, DiskError> {
+        let Medium::Disk(descriptor, _) = &self.shared.medium else { return Ok(None) };
+        descriptor.get(&self.shared.path).map(Some)
+    }
+
+    fn lacks(&self, bytes: &Range<u64>) -> bool {
+        self.as_remote().is_some_and(|remote| remote.first_missing(bytes).is_some())
     }
 
     /// Opens a file that a manifest names. Its content is checked as it is used.
@@ -79,21 +169,21 @@ impl PageFile {
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.path
+        &self.shared.path
     }
 
     /// Bytes that the file has now.
     pub(crate) fn length(&self) -> Result<u64, DiskError> {
-        self.file.get(&self.path)?.len()
+        self.local()?.map_or(Ok(self.meta.stored), |file| file.len())
     }
 
     pub(crate) fn damaged(&self, offset: u64, why: &str) -> StoreError {
-        let what = format!("{} at offset {offset}", self.path.display());
+        let what = format!("{} at offset {offset}", self.shared.path.display());
         StoreError::Damaged { what, why: why.to_owned() }
     }
 
     fn bad(&self) -> MutexGuard<'_, Bad> {
-        self.bad.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.bad.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What was found damaged, for people; `None` while nothing was.
@@ -108,15 +198,24 @@ impl PageFile {
 
     /// Keys of which versions cannot be read.
     pub(crate) fn holes(&self) -> Vec<Range<PageKey>> {
-        let loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        let loaded = self.shared.loaded.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         self.bad().holes(loaded)
     }
 
     /// Raw bytes, short at the end of the file.
     pub(crate) fn raw(&self, offset: u64, length: u64) -> Result<Bytes, StoreError> {
         let length = length.min(self.meta.stored.saturating_sub(offset));
+        let wanted = offset..offset + length;
+        let descriptor = match &self.shared.medium {
+            _ if length == 0 => return Ok(Bytes::new()),
+            Medium::Backup(read, file) => {
+                return read_backup(|range| read(*file, range), &wanted, self.meta.stored);
+            }
+            Medium::Disk(..) if self.lacks(&wanted) => return Err(not_downloaded()),
+            Medium::Disk(descriptor, _) => descriptor,
+        };
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-        let file = self.file.get(&self.path).map_err(|error| match error.kind {
+        let file = descriptor.get(&self.shared.path).map_err(|error| match error.kind {
             ErrorKind::Missing => self.damaged(0, "file is missing"),
             // Out of descriptors, for example. That says nothing about the file.
             _ => StoreError::Disk(error),
@@ -129,16 +228,14 @@ impl PageFile {
         }
     }
 
-    fn section(&self, section: Section) -> Result<Bytes, StoreError> {
-        let raw = self.raw(section.offset, section.length)?;
-        // Sections are not compressed.
-        let opened = self.format.decode(section.offset, raw, section.length);
-        Ok(opened.map_err(|Malformed(why)| self.damaged(section.offset, why))?.content)
-    }
-
     /// Index, filter and deletions.
     pub(crate) fn loaded(&self) -> Result<Arc<Loaded>, StoreError> {
-        let mut place = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        self.load().map_err(|error| self.for_readers(error))
+    }
+
+    /// The same, but a remote file's failed check is told as it is.
+    pub(crate) fn load(&self) -> Result<Arc<Loaded>, StoreError> {
+        let mut place = lock(&self.shared.loaded);
         if let Some(loaded) = &*place {
             return Ok(Arc::clone(loaded));
         }
@@ -149,6 +246,11 @@ impl PageFile {
         Ok(loaded)
     }
 
+    /// A remote file is never damaged: what fails a check is fetched again.
+    fn for_readers(&self, error: StoreError) -> StoreError {
+        if is_damage(&error) && self.as_remote().is_some() { not_downloaded() } else { error }
+    }
+
     /// Checks what [`PageFile::loaded`] may know from memory.
     pub(super) fn read_sections_again(&self) -> Result<(), StoreError> {
         self.uncache(0, self.meta.stored);
@@ -156,36 +258,91 @@ impl PageFile {
     }
 
     /// Makes the next read of these bytes ask the medium.
-    pub(super) fn uncache(&self, offset: u64, length: u64) {
-        if let Ok(file) = self.file.get(&self.path) {
+    pub(crate) fn uncache(&self, offset: u64, length: u64) {
+        if let Ok(Some(file)) = self.local() {
             file.uncache(offset, length);
         }
     }
 
     pub(super) fn note_sections(&self, error: &StoreError) -> bool {
-        is_damage(error) && self.bad().add_sections(error.to_string())
+        is_damage(error)
+            && !self.fetch_again(&(0..self.meta.stored))
+            && self.bad().add_sections(error.to_string())
+    }
+
+    /// Forgets bytes of a remote file; false if the file is not remote.
+    fn fetch_again(&self, bytes: &Range<u64>) -> bool {
+        self.as_remote().inspect(|remote| remote.forget(bytes)).is_some()
+    }
+
+    /// An offset that is most likely before the sections, and not far.
+    pub(crate) fn sections_guess(&self) -> u64 {
+        let FileMeta { stored, bytes, images, deltas, deletes, .. } = self.meta;
+        let keys = images.saturating_add(deltas).min(bytes / 64);
+        stored.saturating_sub(
+            (bytes / 400 + keys * 5 / 4 + 1024).saturating_add(deletes.saturating_mul(60)),
+        )
+    }
+
+    /// Where the sections begin, by the footer.
+    pub(crate) fn sections_start(&self) -> Result<u64, StoreError> {
+        let footer = self.read_tail(FOOTER as u64).inspect_err(|error| {
+            self.note_sections(error);
+        });
+        Ok(footer?.0.start())
+    }
+
+    /// The footer, and so many of the file's last bytes.
+    fn read_tail(&self, length: u64) -> Result<(Footer, Bytes), StoreError> {
+        let at = self.meta.stored.checked_sub(FOOTER as u64);
+        let at = at.ok_or_else(|| self.damaged(0, "too short for a page file"))?;
+        let tail = self.raw(at.min(self.meta.stored.saturating_sub(length)), u64::MAX)?;
+        let Format { binding, layout, .. } = self.shared.format;
+        let footer = Footer::decode(binding, layout, at, tail.slice(tail.len() - FOOTER..));
+        Ok((footer.map_err(|Malformed(why)| self.damaged(at, why))?, tail))
     }
 
     fn read_sections(&self) -> Result<Loaded, StoreError> {
-        let at = self.meta.stored.checked_sub(FOOTER as u64);
-        let at = at.ok_or_else(|| self.damaged(0, "too short for a page file"))?;
+        let stored = self.meta.stored;
+        // A request to a backup costs more than some bytes too many.
+        let is_far = matches!(self.shared.medium, Medium::Backup(..));
+        let (footer, mut tail) =
+            self.read_tail(if is_far { stored - self.sections_guess() } else { 0 })?;
+        if stored - footer.start() > tail.len() as u64 {
+            tail = self.raw(footer.start(), u64::MAX)?;
+        }
         let bad = |offset| move |Malformed(why)| self.damaged(offset, why);
-        let footer = self.raw(at, FOOTER as u64)?;
-        let Format { binding, layout, .. } = self.format;
-        let footer = Footer::decode(binding, layout, at, footer).map_err(bad(at))?;
-        let index = self.section(footer.index)?;
-        let deletes = self.section(footer.deletes)?;
+        let section = |Section { offset, length }| -> Result<Bytes, StoreError> {
+            let raw = &tail[tail.len() - (stored - offset) as usize..][..length as usize];
+            // Sections are not compressed.
+            let opened = self.shared.format.decode(offset, Bytes::copy_from_slice(raw), length);
+            Ok(opened.map_err(bad(offset))?.content)
+        };
+        let (index, deletes) = (section(footer.index)?, section(footer.deletes)?);
         let deletes = block::get_deletes(&deletes).map_err(bad(footer.deletes.offset))?;
+        let blocks = block::get_index(&index, self.shared.format.layout, footer.start());
         Ok(Loaded {
-            blocks: block::get_index(&index, layout, at).map_err(bad(footer.index.offset))?,
-            filter: self.section(footer.filter)?,
+            blocks: blocks.map_err(bad(footer.index.offset))?,
+            filter: section(footer.filter)?,
             deletes: Deletes::new(deletes),
+            footer,
         })
+    }
+
+    /// The blocks that begin with one of this entry's keys.
+    pub(crate) fn own_blocks<'a>(&self, loaded: &'a Loaded) -> &'a [BlockAt] {
+        let Some((from, slice)) = self.meta.from.zip(self.meta.slice) else {
+            return &loaded.blocks;
+        };
+        let begun = |key: PageKey| loaded.blocks.partition_point(|block| block.first < key);
+        let end = slice.until.map_or(loaded.blocks.len(), begun);
+        loaded.blocks.get(begun(from)..end).unwrap_or_default()
     }
 
     /// Uncompressed bytes of blocks that begin in these ranges, which are in order.
     pub(crate) fn bytes_in(&self, ranges: &[Range<PageKey>]) -> Result<u64, StoreError> {
-        let blocks = &self.loaded()?.blocks;
+        let loaded = self.loaded()?;
+        let blocks = self.own_blocks(&loaded);
         if blocks.len() < ranges.len() {
             let is_inside = |block: &&BlockAt| {
                 let at = ranges.partition_point(|range| range.end <= block.first);
@@ -200,8 +357,9 @@ impl PageFile {
 
     /// One block, checked. Damage is remembered.
     pub(crate) fn block(&self, at: &BlockAt) -> Result<Block, StoreError> {
-        self.read_block(at).inspect_err(|error| {
-            self.note_block(at, error);
+        self.read_block(at).map_err(|error| {
+            self.note_block(at, &error);
+            self.for_readers(error)
         })
     }
 
@@ -212,7 +370,7 @@ impl PageFile {
 
     fn unpack(&self, at: &BlockAt, raw: Bytes) -> Result<Decoded, StoreError> {
         let plain = u64::from(at.plain);
-        let decoded = self.format.decode(at.offset, raw, plain);
+        let decoded = self.shared.format.decode(at.offset, raw, plain);
         let decoded = decoded.map_err(|Malformed(why)| self.damaged(at.offset, why))?;
         if plain_length(&decoded.content) != plain {
             return Err(self.damaged(at.offset, "block length differs from the index"));
@@ -226,14 +384,16 @@ impl PageFile {
 
     fn block_from_memory(&self, at: &BlockAt) -> Result<Block, StoreError> {
         let mut raw = vec![0; at.length as usize];
-        if !self.file.get(&self.path)?.read_from_memory(at.offset, &mut raw) {
+        if self.lacks(&at.bytes())
+            || !self.local()?.is_some_and(|file| file.read_from_memory(at.offset, &mut raw))
+        {
             return Err(not_in_memory());
         }
         self.decode_block(at, raw.into())
     }
 
     /// A block, from its bytes as stored.
-    fn decode_block(&self, at: &BlockAt, raw: Bytes) -> Result<Block, StoreError> {
+    pub(super) fn decode_block(&self, at: &BlockAt, raw: Bytes) -> Result<Block, StoreError> {
         let bytes = self.unpack(at, raw)?;
         let entries = block::entries(&bytes.content);
         Ok(Block {
@@ -245,12 +405,13 @@ impl PageFile {
     /// Remembers that a block is damaged, and which keys' versions it held: from its first key to the
     /// next block's, both included, since a key's versions may run over several blocks.
     pub(super) fn note_block(&self, at: &BlockAt, error: &StoreError) -> bool {
-        let loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let loaded = self.shared.loaded.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let next = loaded.and_then(|loaded| {
             let next = loaded.blocks.partition_point(|block| block.offset <= at.offset);
             loaded.blocks.get(next).map(|block| after(&block.first))
         });
         is_damage(error)
+            && !self.fetch_again(&at.bytes())
             && self.bad().add_block(
                 at.offset,
                 at.first..next.unwrap_or(PageKey::MAX),
@@ -263,7 +424,7 @@ impl PageFile {
         if !only_memory && let Some(entries) = self.expected_block(at) {
             return Ok(entries);
         }
-        let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = || self.shared.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((offset, entries)) = &*recent()
             && *offset == at.offset
         {
@@ -286,7 +447,7 @@ impl PageFile {
         if self.meta.low >= read_point {
             return Ok(());
         }
-        let in_memory = self.loaded.try_lock().ok().and_then(|loaded| loaded.clone());
+        let in_memory = self.shared.loaded.try_lock().ok().and_then(|loaded| loaded.clone());
         let loaded = match in_memory {
             Some(loaded) => loaded,
             None if found.only_memory => return Err(not_in_memory()),
@@ -353,7 +514,7 @@ impl PageFile {
         end.checked_sub(start).filter(|bytes| *bytes <= BYTES_MAX)?;
         let blocks = blocks.iter().map(|at| (*at, OnceLock::new())).collect();
         let range = Arc::new(BlockRange { blocks, start, end, raw: OnceLock::new() });
-        let mut ranges = self.ranges.lock();
+        let mut ranges = self.shared.ranges.lock();
         ranges.retain(|range| range.strong_count() > 0);
         ranges.push(Arc::downgrade(&range));
         Some(range)
@@ -362,7 +523,7 @@ impl PageFile {
     /// A block, if it lies in an announced range and is intact.
     pub(super) fn expected_block(&self, at: &BlockAt) -> Option<Entries> {
         let holds = |range: &Arc<BlockRange>| (range.start..range.end).contains(&at.offset);
-        let range = self.ranges.lock().iter().rev().filter_map(Weak::upgrade).find(holds)?;
+        let range = self.shared.ranges.lock().iter().rev().filter_map(Weak::upgrade).find(holds)?;
         let index = range.blocks.binary_search_by_key(&at.offset, |(at, _)| at.offset).ok()?;
         let decode = || {
             let raw = range.raw.get_or_init(|| self.raw(range.start, range.end - range.start).ok());
@@ -376,7 +537,7 @@ impl PageFile {
 }
 
 fn is_damage(error: &StoreError) -> bool {
-    !matches!(error, StoreError::Disk(_))
+    matches!(error, StoreError::Damaged { .. })
 }
 
 /// Ends a lookup that may not wait for the disk. Its caller asks again, and shows this to nobody.

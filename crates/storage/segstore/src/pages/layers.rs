@@ -19,6 +19,7 @@
 //! In a list of files the delta layers come first, newest first; then the base, keys ascending. The first base
 //! file begins at the least key, so that there is one for every key, or none at all.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,9 +28,8 @@ use types::{Engine, Lsn, PageKey};
 use super::cursor::Cursor;
 use super::file::PageFile;
 use super::meta::FileMeta;
-use super::stub::not_downloaded;
 use super::version::Found;
-use crate::error::StoreError;
+use crate::error::{StoreError, not_downloaded};
 
 /// A segment's files, or those below some of them.
 #[derive(Clone, Copy, Default)]
@@ -152,6 +152,18 @@ pub(crate) fn check(files: &[FileMeta], flushed: Lsn) -> Result<(), u64> {
             return Err(file.number);
         }
         before = file.from;
+    }
+    let mut first_entries = BTreeMap::new();
+    for (at, file) in files.iter().enumerate() {
+        let next = files.get(at + 1).and_then(|next| next.from);
+        let fits = file.slice.is_none_or(|slice| slice.until == next && slice.bytes <= file.bytes);
+        // Only slices share a file.
+        let agrees = first_entries.insert(file.number, file).is_none_or(|other| {
+            other.slice.and(file.slice).is_some() && other.without_keys() == file.without_keys()
+        });
+        if !(fits && agrees) {
+            return Err(file.number);
+        }
     }
     Ok(())
 }

@@ -1,11 +1,23 @@
 //! What a manifest records about a page file, and the name of the file.
 
+use std::ops::Range;
+
 use types::{Lsn, PageKey, SegmentId};
 
 use super::block::{Binding, Layout};
 use super::file_key::SealedKey;
+use crate::codec::{Malformed, Reader, put_varint};
 
-/// What the manifest knows of a file.
+/// Says that a base entry is for only some of its file's keys: the others have been written again elsewhere (S34).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Slice {
+    /// Where the next entry begins.
+    pub(crate) until: Option<PageKey>,
+    /// Uncompressed bytes of the blocks that begin in the range.
+    pub(crate) bytes: u64,
+}
+
+/// An entry of a manifest: a file, and the keys that it is used for. Several base entries may name one file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct FileMeta {
     /// Its name here.
@@ -29,11 +41,42 @@ pub(crate) struct FileMeta {
     pub(crate) deletes: u64,
     /// Of a base file, the key at which its range begins; none in a delta layer (`layers`).
     pub(crate) from: Option<PageKey>,
+    pub(crate) slice: Option<Slice>,
 }
 
 impl FileMeta {
     pub(crate) fn binding(&self) -> Binding {
         Binding { segment: self.origin, birth: self.birth }
+    }
+
+    /// Those of `keys` that may be read from the file.
+    pub(crate) fn clip(&self, keys: &Range<PageKey>) -> Range<PageKey> {
+        let Some((from, slice)) = self.from.zip(self.slice) else { return keys.clone() };
+        keys.start.max(from)..slice.until.map_or(keys.end, |until| until.min(keys.end))
+    }
+
+    /// The same file as a whole, in no layer.
+    pub(crate) fn without_keys(&self) -> FileMeta {
+        FileMeta { from: None, slice: None, ..*self }
+    }
+
+    /// Writes the kind of the entry and its range of keys.
+    pub(crate) fn put_keys(&self, out: &mut Vec<u8>) {
+        let until = self.slice.and_then(|slice| slice.until);
+        let flags = [self.from.is_some(), self.slice.is_some(), until.is_some()];
+        out.push(flags.map(u8::from).iter().sum());
+        out.extend([self.from, until].iter().flatten().flat_map(|key| key.0));
+        self.slice.iter().for_each(|slice| put_varint(out, slice.bytes));
+    }
+
+    pub(crate) fn get_keys(&mut self, reader: &mut Reader<'_>) -> Result<(), Malformed> {
+        let kind = Some(reader.byte()?).filter(|kind| *kind <= 3);
+        let kind = kind.ok_or(Malformed("unknown file type"))?;
+        self.from = (kind >= 1).then(|| reader.key()).transpose()?;
+        let until = (kind == 3).then(|| reader.key()).transpose()?;
+        let bytes = (kind >= 2).then(|| reader.varint()).transpose()?;
+        self.slice = bytes.map(|bytes| Slice { until, bytes });
+        Ok(())
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Reading order: [`version`] and [`deletes`] (what a file holds); [`block`], [`compress`], `file_key` and
 //! [`mod@format`] (how it is stored); [`meta`], `encryption`; [`bad`] (what is damaged), [`ranges`] (many
-//! blocks at once), [`descriptors`], [`mod@file`] (lookups); [`original`], [`writer`], [`cursor`] (reading in order), [`check`] (scrubbing),
+//! blocks at once), [`descriptors`], [`remote`], [`medium`], [`mod@file`] (lookups), `stored`;
+//! [`original`], [`writer`], [`cursor`] (reading in order), [`check`] (scrubbing),
 //! `downgrade` (for older nodes); [`stub`] (lazy restores) and [`layers`] (all files of a segment).
 
 pub(crate) mod bad;
@@ -18,9 +19,12 @@ pub(crate) mod file;
 mod file_key;
 pub(crate) mod format;
 pub(crate) mod layers;
+pub(crate) mod medium;
 pub(crate) mod meta;
 pub(crate) mod original;
 pub(crate) mod ranges;
+pub(crate) mod remote;
+mod stored;
 pub(crate) mod stub;
 pub(crate) mod version;
 pub(crate) mod writer;

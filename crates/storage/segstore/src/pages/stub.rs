@@ -8,15 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use types::{Epoch, Lsn, Span};
 
-use super::file::PageFile;
+use super::file::{PageFile, distinct};
 use super::meta::FileMeta;
 use super::version::{Version, What};
-use crate::error::StoreError;
 
 /// The record that an image's pages count as written by. A restored volume's log goes on from it.
 pub const IMAGE_RECORD: Span = Span { start: Lsn(1), end: Lsn(2) };
-/// The reason for which a read is refused until [`Store::fetch`](crate::Store::fetch) has been called for its page.
-pub const NOT_DOWNLOADED: &str = "the page has not been downloaded from the backup yet";
 
 /// What a stub's entries are written at. No record ends there, so its end marks the file as a stub.
 pub(crate) const STUB: Span = Span { start: Lsn(0), end: Lsn(1) };
@@ -33,8 +30,15 @@ pub(crate) fn stub(files: &[Arc<PageFile>]) -> Option<&Arc<PageFile>> {
     files.last().filter(|file| file.meta.is_stub())
 }
 
-pub(crate) fn not_downloaded() -> StoreError {
-    StoreError::Invalid(NOT_DOWNLOADED.to_owned())
+/// How many objects a stub names, and how many files are remote.
+pub(crate) fn remote_objects(files: &[Arc<PageFile>]) -> u64 {
+    let remote = distinct(files).filter(|file| file.as_remote().is_some()).count() as u64;
+    remote + stub(files).map_or(0, |stub| stub.meta.images)
+}
+
+/// Whether some of a segment's pages are still in a backup, under a stub or in remote files.
+pub(crate) fn is_downloading(files: &[Arc<PageFile>]) -> bool {
+    stub(files).is_some() || files.iter().any(|file| file.as_remote().is_some())
 }
 
 pub(crate) fn put_version(span: Span, bytes: &Bytes) -> Version {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use types::{PageKey, SegmentId};
 
-use crate::error::StoreError;
+use crate::error::{StoreError, not_downloaded};
 use crate::pages::PageFile;
-use crate::pages::stub::{IMAGE_RECORD, NOT_DOWNLOADED, not_downloaded, put_version, stub};
+use crate::pages::stub::{IMAGE_RECORD, put_version, stub};
 use crate::pages::version::Found;
 use crate::store::Store;
 
@@ -17,11 +17,11 @@ impl Store {
     pub(crate) fn collect_from_image(
         &self,
         error: StoreError,
-        id: SegmentId,
+        (id, files): (SegmentId, &[Arc<PageFile>]),
         key: &PageKey,
         found: &mut Found,
     ) -> Result<(), StoreError> {
-        if !matches!(&error, StoreError::Invalid(why) if why == NOT_DOWNLOADED) {
+        if !error.is_not_downloaded() || stub(files).is_none() {
             return Err(error);
         }
         let cached = self.images.find(id, key);

@@ -7,7 +7,7 @@ use types::{Lsn, PageKey, SegmentId};
 
 use crate::error::StoreError;
 use crate::pages::bad::after;
-use crate::pages::{Cursor, Layers};
+use crate::pages::{Cursor, Layers, PageFile};
 use crate::segment::Segment;
 use crate::store::{ScanPage, Store};
 
@@ -39,14 +39,11 @@ impl Store {
         let mut keys = ScanKeys::new(self, &segment, from, *to, read_point)?;
         let mut out: Vec<(PageKey, Lsn, Bytes)> = Vec::new();
         let mut bytes = 0;
-        loop {
-            let last = out.last().map(|(key, _, _)| after(key));
-            let key = match (keys.next(), last) {
-                (Ok(Some(key)), _) => key,
-                (Ok(None), _) => return Ok((out, (keys.to < *to).then_some(keys.to))),
-                // Whoever asks goes on from here with another member.
-                (Err(StoreError::Damaged { .. }), Some(last)) => return Ok((out, Some(last))),
-                (Err(error), _) => return Err(error),
+        let error = loop {
+            let key = match keys.next() {
+                Ok(Some(key)) => key,
+                Ok(None) => return Ok((out, (keys.to < *to).then_some(keys.to))),
+                Err(error) => break error,
             };
             if bytes >= bytes_max && !out.is_empty() {
                 return Ok((out, Some(key)));
@@ -57,19 +54,32 @@ impl Store {
                     out.push((key, version, page));
                 }
                 Ok(None) => {}
-                Err(StoreError::Damaged { .. }) if !out.is_empty() => return Ok((out, Some(key))),
-                Err(error) => return Err(error),
+                Err(error) => break error,
             }
-        }
+            keys.reached = after(&key);
+        };
+        // The requester goes on from here: with another member, or after a fetch for that key.
+        let goes_on = match error {
+            StoreError::Damaged { .. } => !out.is_empty(),
+            _ => error.is_not_downloaded() && keys.reached > *from,
+        };
+        if goes_on { Ok((out, Some(keys.reached).filter(|next| next < to))) } else { Err(error) }
     }
 }
 
 /// Keys that may exist in a range, ascending, from memory and all files as they were at one moment: a
 /// flush meanwhile moves pages from the one to the other.
 struct ScanKeys {
-    cursors: Vec<Cursor>,
+    delta_layers: Vec<Cursor>,
+    /// The base file that is being read, and those after it, descending.
+    base: Option<Cursor>,
+    later: Vec<Arc<PageFile>>,
     /// Descending, to take from the end.
     memory: Vec<PageKey>,
+    /// Every key below this has been given.
+    reached: PageKey,
+    /// The key given last.
+    given: Option<PageKey>,
     to: PageKey,
 }
 
@@ -91,22 +101,34 @@ impl ScanKeys {
         let files = Layers::of(&files).in_range(from, &to);
         let wanted =
             files.into_iter().filter(|file| file.meta.low < read_point && !file.meta.is_stub());
-        let cursors = wanted.map(|file| Cursor::new(file, from));
-        let cursors = cursors.collect::<Result<Vec<_>, _>>()?;
-        Ok(ScanKeys { cursors, memory, to })
+        let (later, above): (Vec<_>, Vec<_>) =
+            wanted.rev().partition(|file| file.meta.from.is_some());
+        let delta_layers =
+            above.into_iter().map(|file| Cursor::new(file, from)).collect::<Result<_, _>>()?;
+        Ok(ScanKeys { delta_layers, base: None, later, memory, reached: *from, given: None, to })
     }
 
     fn next(&mut self) -> Result<Option<PageKey>, StoreError> {
-        let mut next = self.memory.last().copied();
-        for cursor in &mut self.cursors {
-            let key = cursor.peek()?.filter(|key| *key < self.to);
-            next = [next, key].into_iter().flatten().min();
+        if let Some(key) = self.given.take() {
+            while self.memory.pop_if(|known| *known == key).is_some() {}
+            self.delta_layers
+                .iter_mut()
+                .chain(&mut self.base)
+                .try_for_each(|cursor| cursor.skip(&key))?;
         }
-        let Some(key) = next else { return Ok(None) };
-        while self.memory.pop_if(|known| *known == key).is_some() {}
-        for cursor in &mut self.cursors {
-            cursor.skip(&key)?;
+        loop {
+            let mut next = self.memory.last().copied();
+            for cursor in self.delta_layers.iter_mut().chain(&mut self.base) {
+                let key = cursor.peek()?.filter(|key| *key < self.to);
+                next = [next, key].into_iter().flatten().min();
+            }
+            let is_due = |file: &mut Arc<PageFile>| next.is_none() || file.meta.from <= next;
+            let Some(file) = self.later.pop_if(is_due) else {
+                (self.reached, self.given) = (next.unwrap_or(self.reached), next);
+                return Ok(next);
+            };
+            self.reached = file.meta.from.map_or(self.reached, |from| from.max(self.reached));
+            self.base = Some(Cursor::new(file, &self.reached)?);
         }
-        Ok(Some(key))
     }
 }

@@ -14,9 +14,9 @@ use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
 use crate::background::backlog::pile;
 use crate::compaction::patch::{Patch, PendingRepair, Places, find_damage};
-use crate::error::StoreError;
+use crate::error::{StoreError, not_downloaded};
 use crate::pages::PageWriter;
-use crate::pages::stub::{not_downloaded, stub};
+use crate::pages::stub::is_downloading;
 use crate::pages::version::{Version, What};
 use crate::segment::Segment;
 use crate::store::Store;
@@ -126,8 +126,8 @@ impl Store {
         let to_repair = {
             let index = segment.read();
             let damaged = index.files.iter().any(|file| file.damage().is_some());
-            // A mend merges all files, and a stub has no pages.
-            if damaged && stub(&index.files).is_some() {
+            // A mend merges all files, so all must be here.
+            if damaged && is_downloading(&index.files) {
                 return Err(not_downloaded());
             }
             damaged && index.lost.is_none() && !index.is_replaced()

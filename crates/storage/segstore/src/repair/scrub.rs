@@ -12,6 +12,7 @@ use types::SegmentId;
 
 use crate::error::StoreError;
 use crate::log::LifeCheck;
+use crate::pages::file::distinct;
 use crate::pages::{FileCheck, PageFile};
 use crate::segment::{Manifest, Segment};
 use crate::store::Store;
@@ -74,6 +75,11 @@ enum Now {
     Life(LifeCheck),
 }
 
+/// Each of a segment's files once. Remote ones are checked as they arrive.
+fn local_files(segment: &Segment) -> Vec<Arc<PageFile>> {
+    distinct(&segment.read().files).filter(|file| file.as_remote().is_none()).cloned().collect()
+}
+
 impl Store {
     /// Begins to check all that the store keeps, or only these segments' files, and the log.
     #[must_use]
@@ -114,7 +120,7 @@ impl Store {
         let first = self.lives.newest() % ids.len().max(1) as u64;
         ids.rotate_left(first as usize);
         let files = segments.iter().filter(|segment| wanted(&segment.id));
-        let files = files.flat_map(|segment| segment.read().files.to_vec());
+        let files = files.flat_map(|segment| local_files(segment));
         let mut planned: u64 = files.map(|file| file.meta.stored).sum();
         // One segment's share of the log cannot be told apart from the others'.
         let lives = self.lives.numbers();
@@ -155,7 +161,7 @@ impl Store {
                     ScrubbedSegment { segment: id, files: 0, blocks: 0, bytes: 0, damaged: 0 };
                 row.damaged += u64::from(self.check_manifest(&segment)?);
                 scrub.segments.push(row);
-                let waiting = segment.read().files.iter().map(Arc::downgrade).collect();
+                let waiting = local_files(&segment).iter().map(Arc::downgrade).collect();
                 scrub.now = Now::Files { waiting, check: None };
             }
             Turn::Life(number) => {

@@ -3,6 +3,7 @@
 //! Rule S22: the segment is first added blank. One replacement of its manifest then names the files and makes it full,
 //! so a crash leaves it blank or complete. Files that no manifest names are removed when the store opens.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,8 +14,9 @@ use wire::SegmentSpec;
 use crate::compaction::Work;
 use crate::entry::SegmentState;
 use crate::error::StoreError;
+use crate::pages::file::distinct;
 use crate::pages::meta::file_name;
-use crate::pages::stub::{IMAGE_RECORD, stub};
+use crate::pages::stub::{IMAGE_RECORD, is_downloading};
 use crate::pages::{FileMeta, PageFile};
 use crate::segment::{NewFiles, Segment};
 use crate::store::Store;
@@ -107,7 +109,7 @@ impl Store {
             if let Some(why) = index.damage() {
                 return Err(StoreError::Damaged { what: format!("segment {}", parent.id), why });
             }
-            if stub(&index.files).is_some() {
+            if is_downloading(&index.files) {
                 return refusal("it is still being downloaded from its backup".to_owned());
             }
             if index.flushed > end {
@@ -166,7 +168,7 @@ impl Store {
     }
 
     /// The segment, which is added if need be. One that may have promised anything is refused.
-    fn blank(&self, spec: &SegmentSpec) -> Result<Arc<Segment>, StoreError> {
+    pub(crate) fn blank(&self, spec: &SegmentSpec) -> Result<Arc<Segment>, StoreError> {
         self.check()?;
         let id = spec.segment;
         if self.segment(id).is_err() {
@@ -193,24 +195,31 @@ impl Store {
         segment: &Segment,
     ) -> Result<Vec<Arc<PageFile>>, StoreError> {
         let mut names = Vec::new();
-        let link = |file: &Arc<PageFile>| -> Result<Arc<PageFile>, StoreError> {
+        let link = |file: &Arc<PageFile>| -> Result<(u64, PageFile), StoreError> {
             let meta = FileMeta { number: segment.next_file(), ..file.meta };
             let name = file_name(meta.number);
             self.disk.link(&parent.dir.join(file.name()), &segment.dir.join(&name))?;
             names.push(name);
-            Ok(Arc::new(PageFile::open(&self.descriptors, &segment.dir, meta, &self.keys)?))
+            Ok((
+                file.meta.number,
+                PageFile::open(&self.descriptors, &segment.dir, meta, &self.keys)?,
+            ))
         };
-        let linked: Result<Vec<_>, _> = files.iter().map(link).collect();
+        let linked: Result<BTreeMap<_, _>, _> = distinct(files).map(link).collect();
         let settled = match linked {
             Ok(_) => self.disk.sync_dir(&segment.dir),
             Err(_) => recipes::remove_all(&*self.disk, &segment.dir, &names),
         };
         settled.map_err(|error| self.fatal(&error))?;
-        linked
+        let linked = linked?;
+        Ok(files
+            .iter()
+            .map(|file| Arc::new(linked[&file.meta.number].with_keys_of(&file.meta)))
+            .collect())
     }
 
     /// Puts the files in place and makes the segment full, in one durable step.
-    fn complete(
+    pub(crate) fn complete(
         &self,
         work: &mut Work,
         segment: &Arc<Segment>,
@@ -237,10 +246,10 @@ impl Store {
     pub fn sharing(&self, id: SegmentId) -> Result<FileSharing, StoreError> {
         let segment = self.segment(id)?;
         let (files, mut sharing) = (Arc::clone(&segment.read().files), FileSharing::default());
-        for file in files.iter() {
+        for file in distinct(&files) {
             match self.disk.link_count(&segment.dir.join(file.name())) {
                 Ok(2..) => sharing.shared_bytes += file.meta.stored,
-                _ => sharing.private_bytes += file.meta.stored,
+                _ => sharing.private_bytes += file.local_bytes(),
             }
         }
         Ok(sharing)

@@ -18,7 +18,7 @@ use crate::store::Store;
 use crate::store::image_cache::{Pages, compact};
 use crate::sync::lock;
 
-/// Reads the objects that a stub names. Every error is temporary to the store.
+/// Reads the objects that a stub names, and remote page files. Every error is temporary to the store.
 pub trait ImageSource: Send + Sync {
     /// Whether this object's store can be used from here.
     ///
@@ -42,6 +42,17 @@ pub trait ImageSource: Send + Sync {
         _redo: &dyn Engine,
     ) -> Result<Vec<(PageKey, Bytes)>, String> {
         self.fetch(object)
+    }
+
+    /// Exactly these bytes of the remote page file at this address. A range begins at a multiple of 64 KiB, ends at one
+    /// or with the file, and crosses no multiple of 8 MiB.
+    ///
+    /// # Errors
+    /// Why they cannot be read now.
+    #[doc(hidden)]
+    fn read_range(&self, address: &[u8], range: Range<u64>) -> Result<Bytes, String> {
+        let _ = (address, range);
+        Err("this source cannot read saved page files".to_owned())
     }
 }
 
@@ -80,8 +91,7 @@ impl Store {
     /// How many of a segment's objects have not been downloaded; zero if it is not held.
     #[must_use]
     pub fn remote_objects(&self, id: SegmentId) -> u64 {
-        let count = |segment: Arc<Segment>| Some(stub(&segment.read().files)?.meta.images);
-        self.segment(id).ok().and_then(count).unwrap_or(0)
+        self.segment(id).map_or(0, |segment| segment.read().remote_objects)
     }
 
     /// The segments that have objects to download. Frees what the cache has of all others.
@@ -93,7 +103,8 @@ impl Store {
         ids
     }
 
-    /// Brings the object with this key into the cache, if the key is under a stub. Waits for the source.
+    /// Fetches what a read of this key needs: its object, if it is under a stub, or its blocks of remote files.
+    /// Waits for the source.
     ///
     /// # Errors
     /// When the source fails, or the stub is damaged.
@@ -103,7 +114,11 @@ impl Store {
         key: &PageKey,
         source: &dyn ImageSource,
     ) -> Result<(), StoreError> {
-        let files = Arc::clone(&self.segment(id)?.read().files);
+        let segment = self.segment(id)?;
+        let files = Arc::clone(&segment.read().files);
+        self.fetch_remote(&segment, &files, key, &|address, range| {
+            source.read_range(address, range)
+        })?;
         let objects = stub(&files).map_or(Ok(Vec::new()), objects)?;
         drop(files);
         let at = objects.partition_point(|(first, _)| first <= key).checked_sub(1);
@@ -119,7 +134,8 @@ impl Store {
         Ok(())
     }
 
-    /// Downloads a segment's next objects into one base file. Waits for the source, but holds no lock meanwhile.
+    /// Downloads a segment's next objects into one base file, or the next piece of a remote file.
+    /// Waits for the source, but holds no lock meanwhile.
     /// False if there was nothing that could be done now.
     ///
     /// # Errors
@@ -131,7 +147,11 @@ impl Store {
             let index = segment.read();
             stub(&index.files).filter(|_| !index.is_replaced()).cloned()
         };
-        let Some(old) = old else { return Ok(false) };
+        let Some(old) = old else {
+            let read = |address: &[u8], range| source.read_range(address, range);
+            let is_replaced = segment.read().is_replaced();
+            return Ok(!is_replaced && self.download_remote(&segment, &read)?);
+        };
         if !self.has_space(&segment, self.options.flush_bytes)? {
             return Err(StoreError::Full(format!(
                 "not enough free space to download segment {id}"

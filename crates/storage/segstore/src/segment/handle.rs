@@ -1,5 +1,6 @@
 //! An open segment: its directory, index and manifest, and the one way in which its manifest changes.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -8,7 +9,9 @@ use types::{Lsn, SegmentId};
 
 use super::manifest::Manifest;
 use crate::index::Index;
+use crate::pages::file::distinct;
 use crate::pages::{FileMeta, PageFile};
+use crate::sync::lock;
 
 /// One segment.
 pub(crate) struct Segment {
@@ -16,6 +19,8 @@ pub(crate) struct Segment {
     pub(crate) dir: PathBuf,
     index: RwLock<Index>,
     manifest: Mutex<Manifest>,
+    /// False once the segment is dropped.
+    has_directory: Mutex<bool>,
 }
 
 /// A new set of files for a segment.
@@ -42,7 +47,13 @@ pub(crate) fn from_dir_name(name: &str) -> Option<SegmentId> {
 
 impl Segment {
     pub(crate) fn new(id: SegmentId, dir: PathBuf, index: Index, manifest: Manifest) -> Segment {
-        Segment { id, dir, index: RwLock::new(index), manifest: Mutex::new(manifest) }
+        let (index, manifest) = (RwLock::new(index), Mutex::new(manifest));
+        Segment { id, dir, index, manifest, has_directory: Mutex::new(true) }
+    }
+
+    /// Keeps the directory from being removed, unless the segment is dropped already. Set to false to drop it.
+    pub(crate) fn directory(&self) -> Option<MutexGuard<'_, bool>> {
+        Some(lock(&self.has_directory)).filter(|has_directory| **has_directory)
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Index> {
@@ -79,6 +90,9 @@ impl Segment {
         next.generation += 1;
         if let Some(change) = &change {
             next.files = change.files.iter().map(|file| file.meta).collect::<Vec<FileMeta>>();
+            let address =
+                |file: &Arc<PageFile>| Some((file.meta.number, file.as_remote()?.address.clone()));
+            next.addresses = change.files.iter().filter_map(address).collect();
             next.flushed = change.flushed;
             next.horizon = next.horizon.max(change.horizon);
         }
@@ -91,9 +105,11 @@ impl Segment {
         next.save(disk, &self.dir)?;
         let mut gone = Vec::new();
         if let Some(change) = change {
+            let kept: BTreeSet<u64> = next.files.iter().map(|file| file.number).collect();
             let mut index = self.write();
-            let kept = |old: &Arc<PageFile>| change.files.iter().any(|new| Arc::ptr_eq(old, new));
-            gone.extend(index.files.iter().filter(|old| !kept(old)).cloned());
+            gone.extend(
+                distinct(&index.files).filter(|old| !kept.contains(&old.meta.number)).cloned(),
+            );
             index.publish(change.files, change.flushed, next.horizon);
         }
         *manifest = next;

@@ -2,8 +2,10 @@
 //!
 //! Replaced whole by `env::recipes::replace`. Layout: `FORMAT.md`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use bytes::Bytes;
 use env::{Disk, recipes};
 use types::{Lsn, SegmentId};
 use wire::SegmentSpec;
@@ -43,6 +45,18 @@ pub(crate) struct Manifest {
     pub(crate) next_file: u64,
     /// In the order of `pages::layers`.
     pub(crate) files: Vec<FileMeta>,
+    /// Where the files that are still remote are, by their numbers.
+    pub(crate) addresses: BTreeMap<u64, Bytes>,
+}
+
+/// The store format of a manifest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Version {
+    /// Its files have layout 4.
+    V4 = 4,
+    /// Its files are whole and local.
+    V5 = 5,
+    V6 = 6,
 }
 
 pub(crate) fn put_position(out: &mut Vec<u8>, position: Position) {
@@ -54,10 +68,11 @@ pub(crate) fn get_position(reader: &mut Reader<'_>) -> Result<Position, Malforme
     Ok(Position { life: reader.varint()?, offset: reader.varint()? })
 }
 
-fn get_layout(reader: &mut Reader<'_>) -> Result<Layout, Malformed> {
+fn get_version(reader: &mut Reader<'_>) -> Result<Version, Malformed> {
     match reader.byte()? {
-        4 => Ok(Layout::V4),
-        5 => Ok(Layout::V5),
+        4 => Ok(Version::V4),
+        5 => Ok(Version::V5),
+        6 => Ok(Version::V6),
         _ => Err(Malformed("unknown format version")),
     }
 }
@@ -72,7 +87,7 @@ fn put_storage(out: &mut Vec<u8>, file: &FileMeta) {
 
 fn get_storage(reader: &mut Reader<'_>, file: &mut FileMeta) -> Result<(), Malformed> {
     file.origin = get_segment(reader)?;
-    file.layout = get_layout(reader)?;
+    file.layout = Layout::from_byte(reader.byte()?)?;
     file.stored = reader.varint()?;
     file.key = match reader.bytes()? {
         [] => None,
@@ -83,11 +98,11 @@ fn get_storage(reader: &mut Reader<'_>, file: &mut FileMeta) -> Result<(), Malfo
 
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.encode_as(Layout::V5)
+        self.encode_as(Version::V6)
     }
 
     /// Version 4 describes the files as [`crate::pages::PageFile::read_as_v4`] shows them.
-    pub(crate) fn encode_as(&self, version: Layout) -> Vec<u8> {
+    pub(crate) fn encode_as(&self, version: Version) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.push(version as u8);
         put_segment(&mut out, self.spec.segment);
@@ -102,15 +117,20 @@ impl Manifest {
         put_varint(&mut out, self.next_file);
         put_varint(&mut out, self.files.len() as u64);
         for file in &self.files {
-            let FileMeta { number, birth, bytes, low, high, images, deltas, deletes, from, .. } =
-                *file;
+            let FileMeta { number, birth, bytes, low, high, images, deltas, deletes, .. } = *file;
             for value in [number, birth, bytes, low.0, high.0, images, deltas, deletes] {
                 put_varint(&mut out, value);
             }
-            out.push(u8::from(from.is_some()));
-            out.extend(from.iter().flat_map(|key| key.0));
-            if version != Layout::V4 {
+            file.put_keys(&mut out);
+            if version >= Version::V5 {
                 put_storage(&mut out, file);
+            }
+        }
+        if version >= Version::V6 {
+            put_varint(&mut out, self.addresses.len() as u64);
+            for (number, address) in &self.addresses {
+                put_varint(&mut out, *number);
+                codec::put_bytes(&mut out, address);
             }
         }
         let crc = crc32c::crc32c_append(codec::seed(self.spec.segment, 0, 0), &out);
@@ -124,7 +144,7 @@ impl Manifest {
             return Err(Malformed("checksum"));
         }
         let mut reader = Reader::new(content);
-        let (magic, version) = (reader.fixed()?, get_layout(&mut reader)?);
+        let (magic, version) = (reader.fixed()?, get_version(&mut reader)?);
         if magic != MAGIC || get_segment(&mut reader)? != segment {
             return Err(Malformed("manifest of another segment or format"));
         }
@@ -153,16 +173,16 @@ impl Manifest {
                 layout: Layout::V4,
                 ..FileMeta::default()
             };
-            let from = match reader.byte()? {
-                0 => None,
-                1 => Some(reader.key()?),
-                _ => return Err(Malformed("unknown file type")),
-            };
-            let mut file = FileMeta { from, stored: file.bytes, ..file };
-            if version != Layout::V4 {
+            let mut file = FileMeta { stored: file.bytes, ..file };
+            file.get_keys(&mut reader)?;
+            if version >= Version::V5 {
                 get_storage(&mut reader, &mut file)?;
             }
             files.push(file);
+        }
+        let mut addresses = BTreeMap::new();
+        for _ in 0..if version >= Version::V6 { reader.varint()? } else { 0 } {
+            addresses.insert(reader.varint()?, Bytes::copy_from_slice(reader.bytes()?));
         }
         if !reader.is_done() {
             return Err(Malformed("unexpected bytes after the manifest"));
@@ -178,6 +198,7 @@ impl Manifest {
             horizon,
             next_file,
             files,
+            addresses,
         })
     }
 

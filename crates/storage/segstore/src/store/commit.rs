@@ -8,6 +8,7 @@ use crate::compaction::Work;
 use crate::error::StoreError;
 use crate::log::Entry;
 use crate::pages::PageFile;
+use crate::pages::file::distinct;
 use crate::segment::inventory::InventoryRecord;
 use crate::segment::{Manifest, NewFiles, Segment};
 use crate::sync::lock;
@@ -57,7 +58,8 @@ impl Store {
         let gone = match self.save(segment, Some(change), |_| {}) {
             Ok(gone) => gone,
             Err(error) => {
-                work.obsolete_files.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
+                let new = distinct(&new).map(|file| (Arc::clone(segment), Arc::clone(file)));
+                work.obsolete_files.extend(new);
                 return Err(error);
             }
         };

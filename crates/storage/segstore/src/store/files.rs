@@ -1,6 +1,7 @@
 //! Creating page files, checking that there is space for them, and abandoning unfinished ones.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use env::DiskError;
 use types::{Lsn, SegmentId};
@@ -28,8 +29,11 @@ impl Store {
         range: (Lsn, Lsn),
     ) -> Result<PageWriter, DiskError> {
         let number = segment.next_file();
-        let salt = self.identity.incarnation.0 as u64;
-        let binding = Binding { segment: segment.id, birth: salt.rotate_left(32) ^ number };
+        let salt = self.identity.incarnation.0;
+        // Spread over all bits, so that similar incarnations do not meet. An odd factor keeps them distinct.
+        let count = self.births.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let binding =
+            Binding { segment: segment.id, birth: count ^ salt as u64 ^ (salt >> 64) as u64 };
         let bytes = self.options.block_bytes;
         let disk = (Arc::clone(&self.descriptors), Arc::clone(&self.throttle));
         PageWriter::create(disk, &segment.dir, number, self.keys.new_format(binding)?, range, bytes)

@@ -8,6 +8,7 @@ use types::VolumeId;
 
 use super::state::Store;
 use crate::error::StoreError;
+use crate::pages::file::distinct;
 use crate::sync::lock;
 
 /// How a store is encrypted.
@@ -24,8 +25,10 @@ impl Store {
     /// How it is encrypted.
     #[must_use]
     pub fn encryption(&self) -> Encryption {
-        let files =
-            self.all_segments().into_iter().flat_map(|segment| segment.read().files.to_vec());
+        let files = self
+            .all_segments()
+            .into_iter()
+            .flat_map(|segment| Vec::from_iter(distinct(&segment.read().files).cloned()));
         let plain = files.filter(|file| file.meta.key.is_none());
         Encryption {
             master_keys: self

@@ -139,6 +139,7 @@ impl Store {
             identity,
             keys,
             dir: dir.to_owned(),
+            births: AtomicU64::new(log.position().life << 32),
             lives: log.lives(),
             log: Mutex::new(log),
             segments: RwLock::new(segments),

@@ -47,6 +47,7 @@ fn blank(spec: SegmentSpec) -> Manifest {
         horizon: Lsn::ZERO,
         next_file: 1,
         files: Vec::new(),
+        addresses: BTreeMap::new(),
     }
 }
 
@@ -123,17 +124,32 @@ fn load_segment(
     let disk = &*descriptors.disk;
     let mut files = Vec::new();
     let mut damage = None;
+    let mut opened: BTreeMap<u64, Arc<PageFile>> = BTreeMap::new();
     for meta in &manifest.files {
-        let whole = PageFile::open(descriptors, dir, *meta, keys);
-        match whole.and_then(|file| Ok((file.length()? == meta.stored).then_some(file))) {
-            Ok(Some(file)) => files.push(Arc::new(file)),
+        let whole = match (opened.get(&meta.number), manifest.addresses.get(&meta.number)) {
+            (Some(file), _) => Ok(file.with_keys_of(meta)),
+            (None, Some(address)) => keys
+                .format_of(meta)
+                .map(|format| PageFile::remote(descriptors, dir, format, *meta, address.clone())),
+            (None, None) => PageFile::open(descriptors, dir, *meta, keys),
+        };
+        let is_whole = |file: &PageFile| -> Result<bool, StoreError> {
+            Ok(file.as_remote().is_some() || file.length()? == meta.stored)
+        };
+        match whole.and_then(|file| Ok(is_whole(&file)?.then(|| Arc::new(file)))) {
+            Ok(Some(file)) => {
+                opened.insert(meta.number, Arc::clone(&file));
+                files.push(file);
+            }
             Ok(None) => damage = Some(format!("page file {} is truncated", meta.number)),
             // A missing key is not damage.
             Err(error @ StoreError::Foreign(_)) => return Err(error),
             Err(error) => damage = Some(error.to_string()),
         }
     }
-    let mut known: Vec<String> = files.iter().map(|file| file.name()).collect();
+    // Which bytes the local copy of a remote file has is forgotten, so it goes.
+    let local = files.iter().filter(|file| file.as_remote().is_none());
+    let mut known: Vec<String> = local.map(|file| file.name()).collect();
     if damage.is_some() {
         // Without one of its files nothing can be told of the segment: it begins again, blank. The
         // other files stay until it has been rebuilt.

@@ -54,6 +54,7 @@ impl Store {
         let mut work = self.work();
         let removed = self.segments.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
         let Some(segment) = removed else { return Ok(()) };
+        segment.directory().into_iter().for_each(|mut has_directory| *has_directory = false);
         self.abandon_merge(&mut work, id)?;
         // Another segment of its name will give its files the same names.
         work.obsolete_files.retain(|(owner, _)| owner.id != id);

@@ -43,6 +43,8 @@ pub struct Store {
     pub(super) work: Mutex<Work>,
     /// Held by whoever is next to get `work`.
     pub(super) next: Mutex<()>,
+    /// Differs for every page file that this incarnation writes: the life at opening, and a count.
+    pub(super) births: AtomicU64,
     pub(crate) counters: Counters,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) claims: Claims,

@@ -41,7 +41,7 @@ fn version_4() -> (MemDisk, Model) {
         let content = match (name, name.strip_suffix(".pages")) {
             ("MANIFEST", _) => export.manifest.to_vec(),
             ("identity.json", _) => {
-                String::from_utf8_lossy(&content).replacen("\"5\"", "\"4\"", 1).into_bytes()
+                String::from_utf8_lossy(&content).replacen("\"6\"", "\"4\"", 1).into_bytes()
             }
             (_, Some(number)) => {
                 // In pieces that cut through blocks and sections.
@@ -76,10 +76,10 @@ fn a_version_4_store_opens_whole_after_a_crash_at_any_point_of_its_upgrade() {
         });
         for survive in [Survive::Nothing, Survive::Everything] {
             let after = disk.crash(survive);
-            let refused_by_version_4 = format(&after) == '5';
+            let refused_by_version_4 = format(&after) == '6';
             assert!(refused_by_version_4 || manifests(&after) == manifests(&old), "at {point}");
             let (store, restored) = open(&after, small()).expect("opens");
-            assert_eq!((&restored[0].damage, format(&after)), (&None, '5'), "at {point}");
+            assert_eq!((&restored[0].damage, format(&after)), (&None, '6'), "at {point}");
             model.check(&store, KEYS, &[Lsn::MAX]);
             store.verify(SEGMENT).expect("whole");
         }

@@ -17,6 +17,7 @@ mod outcomes;
 mod real;
 mod replaced;
 mod reserve;
+mod saved;
 mod scrub;
 mod seed;
 mod space;
