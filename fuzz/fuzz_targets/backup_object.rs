@@ -1,4 +1,4 @@
-//! Any bytes as a backup's index, manifest, log object, chunk or part of a delta file: an error, or a value that survives encoding, in bounded memory.
+//! Any bytes as a backup's index, save, manifest, log object, chunk or part of a delta file: an error, or a value that survives encoding, in bounded memory.
 //!
 //! The decoders are included as files, because their crate would bring an S3 client and TLS into this build.
 
@@ -9,6 +9,7 @@ extern crate self as registry;
 #[path = "../../crates/storage/backup/src/format"]
 #[expect(dead_code, reason = "only the encodings are used")]
 mod format {
+    pub mod batch_log;
     pub mod chunk;
     pub mod delta;
     pub mod fields;
@@ -19,6 +20,8 @@ mod format {
     pub mod log_table;
     pub mod manifest;
     pub mod root;
+    pub mod save;
+    pub mod save_table;
     pub mod series;
 }
 
@@ -33,12 +36,15 @@ type EngineVersion = serde_json::Value;
 use std::time::Duration;
 
 use bytes::Bytes;
+use format::batch_log::BatchLog;
 use format::chunk::{Chunk, Contents};
-use format::delta::{BlockBuilder, Table, decode_block};
+use format::delta::{Table, decode_block};
 use format::log::LogObject;
 use format::log_table::{LogRef, Page};
 use format::manifest::Manifest;
 use format::root::Root;
+use format::save::Save;
+use format::save_table::{SavePage, Saves};
 use fuzz::within;
 use libfuzzer_sys::fuzz_target;
 
@@ -53,13 +59,17 @@ fuzz_target!(|input: &[u8]| {
             assert!(chunk.extent().from < chunk.extent().to);
         }
         if let Ok(entries) = decode_block(content.clone()) {
-            let mut block = BlockBuilder::default();
-            entries.iter().for_each(|entry| block.push(entry));
-            let encoded = block.finish().map(|(_, encoded)| encoded).unwrap_or_default();
-            assert_eq!(decode_block(encoded.into()), Ok(entries));
+            assert!(entries.is_sorted_by_key(format::delta::Entry::rank));
         }
         if let Ok(table) = Table::decode(content.clone()) {
-            assert_eq!(table.encode(), content);
+            assert!(table.0.is_sorted_by(|(_, one), (_, next)| one.end == next.start));
+        }
+        if let Ok(log) = BatchLog::decode(content.clone()) {
+            assert_eq!(log.encode(), content);
+        }
+        if let Ok(save) = Save::decode(content.clone()) {
+            assert_eq!(save.encode(), content);
+            assert!(save.files.iter().all(|(_, file)| file.all().take(9).all(|(_, of)| of.end <= file.bytes)));
         }
         if let Ok(contents) = Contents::decode(content.clone()) {
             assert_eq!(contents.encode(), content);
@@ -73,6 +83,7 @@ fuzz_target!(|input: &[u8]| {
         let visible = manifest.visible(types::Lsn::MAX);
         assert!(visible.is_sorted_by(|(one, _), (next, _)| one.end <= next.start));
     }
+    Saves::at(types::Lsn::MAX, SavePage::decode(content.clone()).unwrap_or_default()).replay();
     for log in Page::decode(content).unwrap_or_default() {
         assert_eq!(LogRef::parse(&log.entry()), Some(log));
     }

@@ -11,7 +11,7 @@ use super::ticker::{Moment, Ticker};
 use super::{Bench, MEGABYTE, Trial, blobs, random_below, sleep_until};
 use crate::report::Column;
 
-/// Rare enough for the log to become quiet in between, which is when Sixfold sorts a little of it into deltas.
+/// Rare enough for the log to become quiet in between, which is when Sixfold copies the page files that have changed.
 const TICK_EVERY: Duration = Duration::from_secs(10);
 
 const COLUMNS: [Column; 7] = [

@@ -253,7 +253,7 @@ def interrupted_actions_finish(region: Region) -> None:
     backup = json.loads(region.sixfold("backup", "status", "--json"))
     for volume in backup["volumes"]:
         if volume["name"] == "copy":
-            shutil.rmtree(Path(backup["url"].removeprefix("file://"), "volumes", volume["id"], "manifests"))
+            shutil.rmtree(Path(backup["url"].removeprefix("file://"), "volumes", volume["id"], "pages"))
     region.call(
         "RestoreDBClusterFromSnapshot", DBClusterIdentifier="lost", SnapshotIdentifier="full-copy", Engine=ENGINE
     )

@@ -57,6 +57,15 @@ pub fn wait_for_backup(
     }
 }
 
+/// Waits until volume `main`'s backup in this directory has page files from after its first copy. Returns its status.
+pub fn wait_for_save(cluster: &Cluster, backups: &std::path::Path) -> Result<Value> {
+    wait_for_backup(cluster, &[], |of| {
+        let group = format!("volumes/{}/pages/00000000", of["id"].as_str().unwrap_or_default());
+        let objects = std::fs::read_dir(backups.join(group)).into_iter().flatten().flatten();
+        objects.filter(|object| object.path().extension().is_some()).count() > 1
+    })
+}
+
 /// The status fails at once when the location is empty, and the archiver soon says so too.
 fn wait_for_alarm(cluster: &Cluster) -> Result<()> {
     const ALARM: &str = "no longer has this volume's backup";
@@ -148,6 +157,24 @@ fn check_moment(client: &mut Client, (time, least, most): &Moment) -> Result<()>
     ensure!(count == last, "at {time}, {} commits are missing", last - count);
     ensure!((least..=most).contains(&&last), "at {time}: {last} commits, not {least} to {most}");
     amcheck(client)
+}
+
+/// The objects with the page files of a volume's backup in a directory: by group, and oldest first.
+pub fn parts(backups: &std::path::Path, volume: &str) -> Result<Vec<std::path::PathBuf>> {
+    let mut parts = Vec::new();
+    for group in std::fs::read_dir(backups.join(format!("volumes/{volume}/pages")))? {
+        parts.extend(std::fs::read_dir(group?.path())?.flatten().map(|entry| entry.path()));
+    }
+    parts.retain(|path| path.extension().is_none());
+    parts.sort();
+    Ok(parts)
+}
+
+/// An object with one wrong byte.
+pub fn flipped(object: &[u8], at: usize) -> Vec<u8> {
+    let mut object = object.to_vec();
+    object[at] ^= 1;
+    object
 }
 
 #[test]
@@ -279,17 +306,15 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     wait_for_backup(&cluster, &[], |of| of["verification"]["passed"] == true)?;
 
     let control = registry::Client::new(&cluster.control_address()?);
-    let chunks = backups.path().join(format!("volumes/{}/chunks", control.volumes()?[0].id));
     // The first is from the base, which the snapshot needs.
-    let chunk =
-        std::fs::read_dir(chunks)?.flatten().map(|entry| entry.path()).min().context("a chunk")?;
-    let intact = std::fs::read(&chunk)?;
-    std::fs::write(&chunk, &intact[..intact.len() - 1])?;
-    assert_refused(restore("--snapshot=hundred")?, &format!("{}: its checksum", chunk.display()));
+    let part = parts(backups.path(), &control.volumes()?[0].id.to_string())?.swap_remove(0);
+    let intact = std::fs::read(&part)?;
+    std::fs::write(&part, flipped(&intact, intact.len() / 2))?;
+    assert_refused(restore("--snapshot=hundred")?, &format!("{}: its checksum", part.display()));
     assert_refused(cluster.try_sixfold(&["backup", "verify"])?, "its checksum");
     let failed = wait_for_backup(&cluster, &[], |of| of["verification"]["passed"] == false)?;
     assert!(failed["verification"]["last_passed_time"].is_string(), "{failed:#}");
-    std::fs::write(&chunk, intact)?;
+    std::fs::write(&part, intact)?;
     assert_eq!(control.volumes()?.len(), 1, "{:#?}", control.volumes()?);
 
     // What a killed restore leaves can be neither opened nor created over.
@@ -377,12 +402,12 @@ fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_
 }
 
 #[test]
-fn changes_are_restored_from_deltas_and_outlast_a_directory_that_goes_away() -> Result<()> {
+fn changes_are_restored_from_saved_files_and_outlast_a_directory_that_goes_away() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let (mounted, away) = (backups.path().join("mounted"), backups.path().join("away"));
     let url = format!("file://{}", mounted.display());
     let cluster = Cluster::up(Options::with(&["--backup", &url]))?;
-    let id = wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?["id"].take();
+    wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?;
     let mut client = cluster.connect()?;
     client.batch_execute(
         "create table big as select n, repeat('x', 200) from generate_series(1, 15000) n",
@@ -398,10 +423,8 @@ fn changes_are_restored_from_deltas_and_outlast_a_directory_that_goes_away() -> 
     std::fs::remove_dir_all(&mounted)?;
     std::fs::rename(&away, &mounted)?;
 
-    // A second image means that the changes have been cut, and their chunks rewritten.
-    let status = wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+    let status = wait_for_save(&cluster, &mounted)?;
     assert_eq!(status["intervals"].as_array().map(Vec::len), Some(1), "a gap: {status:#}");
-    assert!(mounted.join(format!("volumes/{}/deltas", id.as_str().context("an id")?)).is_dir());
     cluster.sixfold(&["restore", "--name=past", "--lazy", "--to-time", &time])?;
     let mut past = serve(&cluster, "past")?;
     assert_eq!(value::<i64>(&mut past, "select sum(n) from big")?, 75_000_000);

@@ -99,7 +99,7 @@ fn a_name_keeps_its_history_snapshots_and_retention_until_its_backup_is_deleted(
     assert_eq!(run(&cluster, "snapshot list")?["snapshots"][0]["name"], "a");
     refused(&cluster, &format!("restore --volume {first} --name old"), "only snapshots (a)")?;
     run(&cluster, "backup verify --storage-only")?;
-    std::fs::remove_dir_all(bucket.path().join("volumes").join(&first).join("chunks"))?;
+    std::fs::remove_dir_all(bucket.path().join("volumes").join(&first).join("pages"))?;
     refused(&cluster, "backup verify --all --storage-only", &format!("earlier volume {first}"))?;
     run(&cluster, "snapshot delete a")?;
     assert!(!has_backup(bucket.path(), &first) && has_backup(bucket.path(), &second));

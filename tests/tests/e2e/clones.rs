@@ -1,6 +1,5 @@
 //! Volumes whose segments are seeded: clones, and lazy restores.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,9 +10,15 @@ use tests::cluster::{PATIENCE, connect_to, free_port_pair, signal, sixfold_binar
 use tests::hard::value;
 use tests::{Cluster, Ledger, Moments, Options};
 
-/// Enough rows for several groups of 32 MB, or several chunks.
+use crate::backup::{flipped, parts};
+
+/// Enough rows for several groups of 32 MB.
 const TABLE: &str = "create table big(n int primary key, text text) with (fillfactor = 10);
     insert into big select n, repeat('x', 500) from generate_series(1, 2000) n";
+
+/// A table that does not compress, and so is most of the largest file.
+const NOISE: &str = "create table noise as
+    select sha512(n::text::bytea) from generate_series(1, 150000) n; checkpoint";
 
 fn json(cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.sixfold(&[arguments, &["--json"]].concat())?)?)
@@ -150,62 +155,53 @@ fn a_clone_under_load_with_a_node_down_is_cloned_again_and_outlives_both() -> Re
     Ok(())
 }
 
-/// The chunk with the most rows of table `big`.
-fn chunk_of_big(chunks: &Path) -> Result<std::path::PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(chunks)? {
-        let path = entry?.path();
-        // After the envelope's magic, version and checksum.
-        let content = zstd::decode_all(&std::fs::read(&path)?[9..])?;
-        found.push((content.iter().filter(|byte| **byte == b'y').count(), path));
-    }
-    Ok(found.into_iter().max().context("a chunk")?.1)
-}
-
 #[test]
 fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let url = format!("file://{}", backups.path().display());
     let cluster = Cluster::up(Options::with(&["--backup", &url, "--group-size=32MB"]))?;
-    cluster.connect()?.batch_execute(&TABLE.replace("'x'", "'y'"))?;
-    // A clone's backup begins with an image that has the table.
+    cluster.connect()?.batch_execute(&format!("{TABLE}; {NOISE}"))?;
+    // A clone's backup begins with files that have the tables.
     let source = json(&cluster, &["volume", "clone", "main", "source"])?["cloned"]["id"].take();
     let status = ["backup", "status", "--volume=source"];
     wait_for(&cluster, &status, |of| of["volumes"][0]["latest_time"].is_string())?;
 
-    let chunks = format!("volumes/{}/chunks", source.as_str().context("an id")?);
-    let chunks = backups.path().join(chunks);
-    let chunk = chunk_of_big(&chunks)?;
-    let (intact, restore) = (std::fs::read(&chunk)?, ["restore", "--volume=source", "--name=lazy"]);
-    let restore = [&restore[..], &["--lazy"]].concat();
-    // Every start needs the first chunk, so the nodes must have served it before the restore succeeds.
-    let first = std::fs::read_dir(&chunks)?.flatten().map(|entry| entry.path()).min();
-    let first = first.context("a chunk")?;
-    let kept = std::fs::read(&first)?;
-    std::fs::write(&first, &kept[..kept.len() - 1])?;
+    let source = source.as_str().context("an id")?;
+    let parts = parts(backups.path(), source)?;
+    let restore = ["restore", "--volume=source", "--name=lazy", "--lazy"];
+    // Every start needs group 0, so the nodes must have read it before the restore succeeds.
+    let first = parts.iter().filter(|part| part.parent() == parts[0].parent());
+    let first: Vec<_> =
+        first.map(|part| Ok((part, std::fs::read(part)?))).collect::<Result<_>>()?;
+    for (part, kept) in &first {
+        std::fs::write(part, flipped(kept, kept.len() - 9))?;
+    }
     let said = refusal(&cluster, &restore)?;
     assert!(said.contains("can read their pages") && said.contains("its checksum"), "{said}");
-    std::fs::write(&first, kept)?;
-    std::fs::remove_file(&chunk)?;
+    first.iter().try_for_each(|(part, kept)| std::fs::write(part, kept))?;
+    let size = |part: &&std::path::PathBuf| part.metadata().map_or(0, |found| found.len());
+    let part = parts.iter().max_by_key(size).context("a part")?;
+    let intact = std::fs::read(part)?;
+    std::fs::remove_file(part)?;
     assert!(refusal(&cluster, &restore)?.contains("is missing"));
-    let pins = std::fs::read_dir(chunks.with_file_name("leases"))?.count();
+    let pins = std::fs::read_dir(backups.path().join(format!("volumes/{source}/leases")))?.count();
     assert_eq!(pins, 0, "a restore that failed keeps its pin");
-    std::fs::write(&chunk, &intact[..intact.len() - 1])?;
+    std::fs::write(part, flipped(&intact, intact.len() * 2 / 3))?;
     assert_eq!(json(&cluster, &restore)?["restored"]["lazy"], true);
 
     // No node can finish its download, yet the volume serves and commits.
     let port = free_port_pair()?;
     cluster.sixfold(&["dev", "serve", "lazy", "--port", &port.to_string()])?;
     let (mut lazy, mut reader) = (connect_to(port)?, connect_to(port)?);
-    // It waits for the chunk.
+    // It waits for the damaged part.
     let reader =
-        std::thread::spawn(move || value::<i64>(&mut reader, "select count(text) from big"));
+        std::thread::spawn(move || value::<i64>(&mut reader, "select count(sha512) from noise"));
     assert_eq!(value::<String>(&mut lazy, "select sixfold_activation()")?, "active");
     lazy.batch_execute("create table meanwhile as select 1 n")?;
-    let names_chunk = |node: &Value| {
-        node["problem"].as_str().is_some_and(|why| why.contains(&*chunk.to_string_lossy()))
+    let names_part = |node: &Value| {
+        node["problem"].as_str().is_some_and(|why| why.contains(&*part.to_string_lossy()))
     };
-    let files = wait_for(&cluster, &["volume", "files", "lazy"], |of| nodes(of).all(names_chunk))?;
+    let files = wait_for(&cluster, &["volume", "files", "lazy"], |of| nodes(of).all(names_part))?;
     assert!(files["files"]["remote_objects"].as_u64() >= Some(6), "{files}");
     wait_for(&cluster, &["status", "--volume=lazy"], |of| of["volume"]["remote_objects"].is_u64())?;
     let clone = refusal(&cluster, &["volume", "clone", "lazy", "early"])?;
@@ -220,8 +216,8 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
     }
 
     assert!(!reader.is_finished(), "a query was answered without its pages");
-    std::fs::write(&chunk, intact)?;
-    assert_eq!(reader.join().expect("no panic")?, 2000);
+    std::fs::write(part, intact)?;
+    assert_eq!(reader.join().expect("no panic")?, 150_000);
     check_big(&mut lazy)?;
     cluster.sixfold(&["volume", "files", "lazy", "--wait"])?;
     wait_for(&cluster, &["volume", "files", "lazy"], |files| {
@@ -229,7 +225,7 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
         files["files"]["remote_objects"] == 0 && nodes(files).all(is_whole)
     })?;
     // From here on it needs no bucket.
-    std::fs::remove_file(&chunk)?;
+    std::fs::remove_file(part)?;
     cluster.sixfold(&["volume", "clone", "lazy", "whole"])?;
     let mut whole = serve(&cluster, "whole")?;
     check_big(&mut whole)?;

@@ -141,8 +141,7 @@ mod full {
     ];
 
     #[test]
-    fn every_way_restores_the_pages_of_positions_before_and_after_cuts_and_compactions()
-    -> Result<()> {
+    fn every_way_restores_the_pages_of_positions_before_and_after_saves() -> Result<()> {
         let backups = tempfile::tempdir()?;
         let url = format!("file://{}", backups.path().display());
         let cluster = Cluster::up(Options::with(&["--backup", &url, "--group-size=32MB"]))?;
@@ -153,13 +152,13 @@ mod full {
             client.batch_execute(round)?;
             client.batch_execute("vacuum a")?;
             positions.push(Pages::of(&cluster, "main")?);
-            // It is most likely beyond the last cut now.
+            // It is most likely beyond the last save now.
             let newest = positions.last().context("pushed")?;
             newest.check_restore(&cluster, &url, Way::Lazy, "early")?;
             cluster.sixfold(&["volume", "delete", "early", "--force"])?;
         }
         let sum: i64 = value(&mut client, "select sum(n) from a")?;
-        let status = wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+        let status = crate::backup::wait_for_save(&cluster, backups.path())?;
         assert_eq!(status["intervals"].as_array().map(Vec::len), Some(1), "a gap: {status:#}");
         positions.iter().try_for_each(|pages| pages.check_restores(&cluster, &url))?;
 

@@ -190,7 +190,7 @@ mod full {
     use super::*;
     use crate::backup::{assert_refused, serve, wait_for_backup};
 
-    /// Enough log for the archiver to sort the records before it into delta files.
+    /// Enough log for the archiver to have the page files saved.
     const LOAD: &str =
         "create table large as select n, repeat('a', 200) from generate_series(1, 80000) n";
 
@@ -203,9 +203,9 @@ mod full {
         break_table(&mut writer, "t")?;
         run(&mut writer, LOAD)?;
         delete_item(&mut writer, "t", 101)?;
-        wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+        crate::backup::wait_for_save(&cluster, backups.path())?;
 
-        // The clone's own backup begins with a scan, so it has the page's marker in a chunk.
+        // The clone's own backup begins with files that have the page's marker.
         cluster.sixfold(&["volume", "clone", "main", "cloned"])?;
         let copies = [
             ("eager", ["--volume=main", "--eager"]),

@@ -11,7 +11,7 @@ pub const RESTORING_SUFFIX: &str = ".restoring";
 pub const RESTORE_WRITER: &str = "volume-restore";
 
 /// The newest backup format of this release.
-pub const BACKUP_FORMAT: u32 = 2;
+pub const BACKUP_FORMAT: u32 = 3;
 
 /// A cluster's backup settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct ArchiverStatus {
     pub node: NodeId,
     /// Durable log that is not archived yet.
     pub lag_bytes: u64,
-    /// Pages read so far, while it takes an image.
+    /// Bytes of pages uploaded so far, while it takes a base.
     pub image_bytes: Option<u64>,
     /// Why it makes no progress.
     pub problem: Option<String>,
@@ -159,14 +159,14 @@ pub struct BackupReport {
     /// The newest backup format that the node knows; zero from 0.2.0.
     #[serde(default)]
     pub format: u32,
-    /// The volumes whose archivers were told to stop, and are making their last uploads; and those that it compacts
-    /// for other nodes.
+    /// The volumes whose archivers were told to stop, and are making their last uploads; and those whose pages it
+    /// is uploading.
     #[serde(default, with = "text::list")]
     pub stopping: Vec<VolumeId>,
     /// See [`BackupOrders::history`].
     #[serde(default)]
     pub history: Option<HistoryReport>,
-    /// Its messages for other nodes.
+    /// Its messages for other nodes; only 0.3.0 has any.
     #[doc(hidden)]
     #[serde(default)]
     pub mail: Option<BackupMail>,

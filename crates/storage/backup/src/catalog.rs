@@ -37,7 +37,8 @@ pub fn newest_index(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<Opt
     Ok(Objects::new(bucket, volume).newest()?.map(Stored::view))
 }
 
-/// How many complete sets of pages a volume's backup has. In format 2 they share the chunks that have not changed.
+/// How many complete sets of pages a volume's backup has. In format 2 they share the chunks that have not changed;
+/// in format 3 a series counts once.
 ///
 /// # Errors
 /// As [`newest_index`].
@@ -48,7 +49,8 @@ pub fn image_count(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<usiz
         Some(Stored::Layers(root)) => {
             let restorable = root.series.iter().filter(|series| series.first.is_some());
             let eras = |series: &Series| series.groups.iter().map(|group| group.eras.len()).max();
-            root.base.images.len() + restorable.filter_map(eras).sum::<usize>()
+            root.base.images.len()
+                + restorable.map(|series| eras(series).unwrap_or(1)).sum::<usize>()
         }
     })
 }

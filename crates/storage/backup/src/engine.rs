@@ -27,7 +27,12 @@ impl Engine {
     /// The commit time of a record that had been written by `archived` (rule B6).
     pub(crate) fn time_of(&self, record: &Record, archived: Time) -> Option<Time> {
         let (_, _, body) = record.parts.iter().find(|(_, _, body)| !body.is_empty())?;
-        Some((self.commit_time)(body)?.min(archived.plus(CLOCK_SKEW_MAX)))
+        Some(Engine::trusted((self.commit_time)(body)?, archived))
+    }
+
+    /// What a record's own commit time counts as.
+    pub(crate) fn trusted(time: Time, archived: Time) -> Time {
+        time.min(archived.plus(CLOCK_SKEW_MAX))
     }
 }
 

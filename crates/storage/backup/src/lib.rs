@@ -1,7 +1,7 @@
 //! Continuous backup of volumes to an object store, and restore to any moment, for any engine.
 //!
-//! A backup is a base of chunks (every page, read while the volume is in use), the log from there on, and the same
-//! log sorted by page. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
+//! A backup is copies of what the nodes have: the log's batches, and now and then one member's page files of each
+//! group that has changed. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
 //!
 //! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), `layers`
 //! (reading and writing them), [`history`] (which volume had a name), [`catalog`] (finding a backup, snapshots), [`source`] (reading a live volume),

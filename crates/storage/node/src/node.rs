@@ -13,8 +13,10 @@ use env::Disk;
 use link::{Host, Party, letter};
 use mio::net::TcpListener;
 use registry::Client;
+use segstore::ClonePoint;
+use segstore::saved::Save;
 use telemetry::{HttpServer, Metrics, Rule};
-use types::{Engine, SegmentId};
+use types::{Engine, Lsn, SegmentId};
 use wire::{Speaker, Welcome};
 
 use crate::config::NodeConfig;
@@ -23,7 +25,7 @@ use crate::metrics::NodeMetrics;
 use crate::net::channels::{self, Mail, Post};
 use crate::net::connections::Lines;
 use crate::read::event_loop::Reader;
-use crate::read::{disk, fetch};
+use crate::read::{archivers, disk, fetch};
 use crate::repair::{check, scrub, segment_copy};
 use crate::seed::state::Seeding;
 use crate::seed::{download, worker};
@@ -239,6 +241,19 @@ impl Node {
     /// Lets the node read the backups that volumes are lazily restored from.
     pub fn set_image_source(&self, source: Arc<dyn segstore::ImageSource>) {
         self.stopper.shared.images.set_source(source);
+    }
+
+    /// What pins a segment's page files for a backup, given the position up to which the segment must be complete. The
+    /// inner error says why that is not possible yet.
+    #[doc(hidden)]
+    pub fn page_files(
+        &self,
+    ) -> impl Fn(SegmentId, ClonePoint, Lsn) -> anyhow::Result<Result<Save, String>> + use<> {
+        let shared = Arc::downgrade(&self.stopper.shared);
+        move |segment, point, complete_to| {
+            let shared = shared.upgrade().context("the node is stopping")?;
+            archivers::page_files(&shared, segment, point, complete_to)
+        }
     }
 
     /// Lets archivers ask this node to upload its page files. `saver` gets each request, and must not wait.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use link::Party;
-use protocol::{Record, Timelines};
+use protocol::{Opened, Record, Timelines};
 use registry::{Client, VolumeInfo};
 use types::{Epoch, GroupId, Lsn, PageKey, Span, Timeline};
 use wire::{Change, Speaker};
@@ -51,6 +51,36 @@ impl Session {
         name: &str,
         timeout: Duration,
     ) -> anyhow::Result<Session> {
+        Session::open_with(control, volume, (name, timeout), |_| Ok(()))
+    }
+
+    /// Opens a volume whose segments were seeded as durable up to `last`, although each may lack its parts after `from`.
+    /// The caller submits every record in between; a segment passes over the parts that it has.
+    ///
+    /// # Errors
+    /// As [`Session::open`], and when the volume does not end with `last`.
+    #[doc(hidden)]
+    pub fn open_to_complete(
+        control: &Client,
+        volume: &VolumeInfo,
+        name: &str,
+        timeout: Duration,
+        (from, last): (Span, Span),
+    ) -> anyhow::Result<Session> {
+        Session::open_with(control, volume, (name, timeout), |opened| {
+            ensure!(opened.vdl == last, "another client is writing this volume");
+            (opened.vdl, opened.low_water) = (from, opened.low_water.min(from.end));
+            opened.tails.iter_mut().for_each(|group| group.tail = group.tail.min(from.end));
+            Ok(())
+        })
+    }
+
+    fn open_with(
+        control: &Client,
+        volume: &VolumeInfo,
+        (name, timeout): (&str, Duration),
+        adjust: impl FnOnce(&mut Opened) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Session> {
         let name = name.parse().context("invalid client name")?;
         let party = Party {
             cluster: volume.cluster,
@@ -60,7 +90,8 @@ impl Session {
         };
         let (begun, timelines) = (Instant::now(), Timelines::KeepOr(Timeline(1)));
         let stop = &|| begun.elapsed() > timeout;
-        let found = open_volume(control, volume, None, timelines, &party, &mut |_| (), stop)?;
+        let mut found = open_volume(control, volume, None, timelines, &party, &mut |_| (), stop)?;
+        adjust(&mut found.opened)?;
         let (info, watermark) = (found.info, found.opened.watermark);
         let positions = Positions::of(&found.opened);
         let state = Arc::new(VolumeState::new(info.id, Epoch(info.epoch), positions));

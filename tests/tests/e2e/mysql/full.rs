@@ -235,7 +235,7 @@ fn a_clone_and_a_restore_to_before_a_drop_are_whole() -> Result<()> {
 }
 
 #[test]
-fn pages_that_are_restored_from_deltas_equal_the_volumes() -> Result<()> {
+fn pages_that_are_restored_from_saved_files_equal_the_volumes() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let url = format!("file://{}", backups.path().display());
     let Some(cluster) = up(&["--backup", &url, "--group-size", "8MB"], &[])? else { return Ok(()) };
@@ -249,7 +249,7 @@ fn pages_that_are_restored_from_deltas_equal_the_volumes() -> Result<()> {
         root.query(round)?;
         positions.push(Pages::of(&cluster, "main")?);
     }
-    wait_for_backup(&cluster, &[], |of| of["images"].as_u64() > Some(1))?;
+    crate::backup::wait_for_save(&cluster, backups.path())?;
     positions.iter().try_for_each(|pages| pages.check_restores(&cluster, &url))?;
     positions[1].check_restore(&cluster, &url, Way::Lazy, "served")?;
     let count = value(

@@ -32,7 +32,7 @@ fn a_released_volume_is_backed_up_restored_and_cloned() -> Result<()> {
 /// A restore's option for its target, and the number of steps up to there.
 type Point = (String, i64);
 
-/// Commits one more step, with enough log for a cut. Returns the moment after it.
+/// Commits one more step, with enough log for a save. Returns the moment after it.
 fn step(hosts: &Hosts) -> Result<Point> {
     let mut client = connect_to(hosts.port("db-c"))?;
     client.batch_execute("update filler set step = step + 1")?;
@@ -103,8 +103,8 @@ fn continue_backup_of(version: Release) -> Result<()> {
     restart(&mut hosts, "control-a")?;
     points.push(step(&hosts)?);
     let id = begun["volumes"][0]["id"].as_str().unwrap_or_default();
-    let deltas = bucket.join(format!("volumes/{id}/deltas"));
-    hosts.wait_for(status, "the backup has format 2", |_| deltas.is_dir())?;
+    let pages = bucket.join(format!("volumes/{id}/pages"));
+    hosts.wait_for(status, "the backup has format 3", |_| pages.is_dir())?;
     points.extend([step(&hosts)?, snapshot(&hosts, "after")?, step(&hosts)?]);
 
     for (point, method) in points.iter().zip(["--lazy", "--eager"].into_iter().cycle()) {
@@ -115,12 +115,10 @@ fn continue_backup_of(version: Release) -> Result<()> {
     ensure!(intervals.len() == 1, "a gap: {ended:#}");
     hosts.sixfold("backup verify --storage-only")?;
 
-    // The release restores the last moment too. Only 0.2.0 may say that it does not know the format.
+    // The release says that it does not know the format.
     hosts.cli = release;
-    if let Err(error) = check_restore(&mut hosts, &points[points.len() - 1], "--eager") {
-        let said = format!("{error:#}");
-        let is_unknown = said.lines().next().is_some_and(|line| line.contains("format 2"));
-        ensure!(version == Release::V0_2 && is_unknown, "{said}");
-    }
+    let refused = check_restore(&mut hosts, &points[points.len() - 1], "--eager").err();
+    let said = refused.map(|error| format!("{error:#}")).unwrap_or_default();
+    ensure!(said.lines().next().is_some_and(|line| line.contains("format 3")), "{said}");
     Ok(())
 }

@@ -10,7 +10,7 @@ use backup::{Location, Plan, Target};
 use registry::{Client, VolumeInfo};
 
 pub use self::wait::index_for;
-use crate::engines::{BACKUP_HOOKS, restore_note};
+use crate::engines::{self, BACKUP_HOOKS, restore_note};
 use crate::progress::steps;
 use crate::volumes::live_volume;
 use crate::{Progress, snapshots};
@@ -79,7 +79,8 @@ impl Planned {
         bucket.check_keys(index.volume)?;
         let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;
         bucket.be_patient();
-        Ok(Planned { bucket, plan: plan.with_redo(node::redo()) })
+        let settings = engines::of(&plan.index.engine).pages_changed_by_restore();
+        Ok(Planned { bucket, plan: plan.with_redo(node::redo()).with_settings(settings) })
     }
 
     /// Refuses a restore whose pages do not fit on the nodes even as compressed as they are in the backup.

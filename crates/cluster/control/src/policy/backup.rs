@@ -25,14 +25,16 @@ const SPREAD_LAG_BYTES_MAX: u64 = 16 << 20;
 const AVOIDED_FOR: Duration = Duration::from_secs(3600);
 /// A node of an older release that has been silent for this long no longer holds back the format.
 const OLD_NODE_GONE_AFTER: Duration = Duration::from_secs(120);
+/// The format of the first release whose nodes stand by.
+const STANDBYS_FORMAT: u32 = 2;
 
 /// A node that reports.
 #[derive(Debug)]
 struct Heard {
     first: Instant,
     last: Instant,
-    /// Whether it knows this release's format.
-    is_current: bool,
+    /// The newest format that it knows.
+    format: u32,
 }
 
 /// See the module's description.
@@ -42,7 +44,8 @@ pub(crate) struct Archivers {
     /// The nodes that the control store has.
     zones: BTreeMap<NodeId, Az>,
     heard: BTreeMap<NodeId, Heard>,
-    old_node_heard: Option<Instant>,
+    /// When a node was last heard that knows no later format than each of these.
+    old_nodes_heard: BTreeMap<u32, Instant>,
     /// When each node last lost a volume because it could not reach the bucket.
     cut_off: BTreeMap<NodeId, Instant>,
     spread: Instant,
@@ -55,12 +58,11 @@ pub(crate) struct Archivers {
 impl Archivers {
     pub fn new(now: Instant) -> Archivers {
         let (zones, heard, cut_off, assigned, standbys, orders) = Default::default();
-        let old_node_heard = None;
         Archivers {
             began: now,
             zones,
             heard,
-            old_node_heard,
+            old_nodes_heard: BTreeMap::new(),
             cut_off,
             spread: now,
             assigned,
@@ -82,13 +84,13 @@ impl Archivers {
         volumes: &[VolumeId],
         now: Instant,
     ) -> Vec<VolumeId> {
-        let (node, is_current) = (beat.node, format >= BACKUP_FORMAT);
+        let (node, format) = (beat.node, format.min(BACKUP_FORMAT));
         self.heard.retain(|_, heard| now.duration_since(heard.last) < STALE_AFTER);
         self.cut_off.retain(|_, at| now.duration_since(*at) < AVOIDED_FOR);
         let first = self.heard.get(&node).map_or(now, |heard| heard.first);
-        self.heard.insert(node, Heard { first, last: now, is_current });
-        if !is_current {
-            self.old_node_heard = Some(now);
+        self.heard.insert(node, Heard { first, last: now, format });
+        if format < BACKUP_FORMAT {
+            self.old_nodes_heard.insert(format, now);
         }
         let mut reported = BTreeMap::new();
         for status in beat.archivers.into_iter().filter(|status| status.node == node) {
@@ -99,8 +101,8 @@ impl Archivers {
         reported.extend(standbys.map(|status| (status.volume, status)));
 
         // An older node cannot continue a backup in the newer format.
-        let has_current = self.heard.values().any(|heard| heard.is_current);
-        let able = self.heard.iter().filter(|(_, heard)| heard.is_current || !has_current);
+        let newest = self.heard.values().map(|heard| heard.format).max();
+        let able = self.heard.iter().filter(|(_, heard)| Some(heard.format) == newest);
         let mut loads: BTreeMap<NodeId, usize> = able.map(|(node, _)| (*node, 0)).collect();
         self.assigned.retain(|volume, status| {
             loads.contains_key(&status.node) && volumes.binary_search(volume).is_ok()
@@ -167,7 +169,8 @@ impl Archivers {
         for _ in 0..lacking {
             let taken: Vec<NodeId> = standbys.nodes().chain([archiver.node]).collect();
             let is_free = |node: &NodeId| {
-                !taken.contains(node) && self.heard.get(node).is_some_and(|heard| heard.is_current)
+                let can_stand_by = |heard: &Heard| heard.format >= STANDBYS_FORMAT;
+                !taken.contains(node) && self.heard.get(node).is_some_and(can_stand_by)
             };
             let rank = |node: &NodeId| {
                 let zone = self.zones.get(node);
@@ -247,7 +250,8 @@ impl Archivers {
         let has_heard_all = self.zones.keys().all(|node| self.heard.contains_key(node));
         let waits = if has_heard_all { REPORTED_WITHIN } else { ALL_REPORTED_WITHIN };
         let is_unknown = now.duration_since(self.began) < waits;
-        if is_unknown || self.old_node_heard.is_some_and(is_recent) { 0 } else { BACKUP_FORMAT }
+        let oldest = self.old_nodes_heard.iter().find(|(_, at)| is_recent(**at));
+        if is_unknown { 0 } else { oldest.map_or(BACKUP_FORMAT, |(format, _)| *format) }
     }
 
     /// Whether the volume's archiver waits for the writer of this epoch to announce its durable point.

@@ -1,4 +1,4 @@
-//! Passes messages between the nodes' backup agents (`backup` B25). Pure, and kept only in memory.
+//! Passes messages between the backup agents of nodes that run 0.3.0. Pure, and kept only in memory.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

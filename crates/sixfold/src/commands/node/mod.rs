@@ -65,12 +65,14 @@ pub(crate) fn run(args: NodeArgs) -> anyhow::Result<()> {
         let (control, party) = (registry::Client::new(control), node.party().clone());
         replication::agent::start(replication, control.clone(), party.clone(), node.metrics())?;
         let hold = args.backup_hold.unwrap_or(backup::archive::agent::HOLD_BYTES_DEFAULT);
-        backup::archive::agent::start_in(
+        let saver = backup::archive::agent::start_with_saver(
             (dir, hold),
             (name, control, party),
-            BACKUP_HOOKS,
+            (BACKUP_HOOKS, Box::new(node.page_files())),
             node.metrics(),
-        )
+        )?;
+        node.set_saver(move |segment, job| saver.answer(segment, job));
+        Ok(())
     })
 }
 

@@ -2,7 +2,6 @@
 //! archive or to stand by for. While the control plane does not answer, the workers go on.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -17,11 +16,10 @@ use telemetry::jobs::BACKUP;
 use types::{NodeId, VolumeId};
 
 use super::claims::Claims;
-use super::exchange::Exchange;
 use super::incremental::Space;
-use super::jobs::Jobs;
 use super::names::NameCopier;
 use super::retentions::Retentions;
+use super::saver::{PageFiles, Saver};
 use super::turns::Turns;
 use super::worker::{Orders, Shared, State, Worker};
 use crate::bucket::lock;
@@ -39,6 +37,9 @@ const HEARTBEAT_WHILE_OFF: Duration = Duration::from_secs(5);
 /// A rewind waits for the report that the history of names is in the bucket.
 const HEARTBEAT_WHILE_COPYING: Duration = Duration::from_millis(100);
 
+/// The newest format that a node knows if it cannot upload its page files.
+const FORMAT_WITHOUT_SAVES: u32 = 2;
+
 struct Agent {
     shared: Arc<Shared>,
     claims: Claims,
@@ -47,7 +48,7 @@ struct Agent {
     /// Workers that were told to stop.
     stopping: Vec<(VolumeId, Weak<Worker>)>,
     names: NameCopier,
-    jobs: Jobs,
+    saver: Option<Arc<Saver>>,
     has_warned: bool,
     volumes: Gauge,
     lag_seconds: Gauge,
@@ -72,7 +73,7 @@ pub fn start(
     metrics: &Metrics,
 ) -> anyhow::Result<()> {
     let space = Space::new(PathBuf::new(), HOLD_MEMORY_BYTES, 0);
-    spawn((space, Claims::load(None)), (node, control, party), engine, metrics)
+    spawn((space, Claims::load(None)), (node, control, party), (engine, None), metrics).map(drop)
 }
 
 /// The same, with files in the node's data directory: up to `hold_bytes` of log that waits for the bucket.
@@ -80,23 +81,44 @@ pub fn start(
 /// # Errors
 /// When its thread cannot be started.
 pub fn start_in(
-    (dir, hold_bytes): (&Path, u64),
+    files: (&Path, u64),
     node: (NodeId, Client, Party),
     engine: Engine,
     metrics: &Metrics,
 ) -> anyhow::Result<()> {
+    spawn(state_in(files), node, (engine, None), metrics).map(drop)
+}
+
+/// The same for a node that uploads its `page_files`, which format 3 needs of every node. It must pass the archivers'
+/// requests to the saver.
+///
+/// # Errors
+/// When its thread cannot be started.
+#[doc(hidden)]
+pub fn start_with_saver(
+    files: (&Path, u64),
+    node: (NodeId, Client, Party),
+    (engine, page_files): (Engine, PageFiles),
+    metrics: &Metrics,
+) -> anyhow::Result<Arc<Saver>> {
+    spawn(state_in(files), node, (engine, Some(page_files)), metrics)?.context("it has a saver")
+}
+
+fn state_in((dir, hold_bytes): (&Path, u64)) -> (Space, Claims) {
     let held = dir.join("held-for-backup");
     std::fs::remove_dir_all(&held).ok(); // it exists only if the last process needed it
-    let space = Space::new(held, HOLD_MEMORY_BYTES, hold_bytes);
-    spawn((space, Claims::load(Some(dir.join("backup-claims.json")))), node, engine, metrics)
+    let claims = Claims::load(Some(dir.join("backup-claims.json")));
+    (Space::new(held, HOLD_MEMORY_BYTES, hold_bytes), claims)
 }
 
 fn spawn(
     (space, claims): (Space, Claims),
     (node, control, party): (NodeId, Client, Party),
-    engine: Engine,
+    (engine, page_files): (Engine, Option<PageFiles>),
     metrics: &Metrics,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<Arc<Saver>>> {
+    let saves = metrics.counter("backup_jobs", "Times that this node has saved a group's pages");
+    let saver = page_files.map(|files| Arc::new(Saver::new(files, saves)));
     let shared = Shared {
         node,
         control,
@@ -104,8 +126,6 @@ fn spawn(
         engine,
         space: Arc::new(space),
         turns: Turns::default(),
-        exchange: Exchange::new(node, RandomState::new().hash_one(node)).into(),
-        jobs: metrics.counter("backup_jobs", "Compactions done for other nodes' archivers"),
         uploaded_bytes: metrics.counter("backup_uploaded_bytes", "Bytes written to the bucket"),
         log_bytes: metrics.counter("backup_log_bytes", "Bytes of log archived"),
         gaps: metrics.counter("backup_gaps", "Times that log was lost before it was archived"),
@@ -113,7 +133,7 @@ fn spawn(
     };
     let shared = Arc::new(shared);
     let mut agent = Agent {
-        jobs: Jobs::new(Arc::clone(&shared)),
+        saver: saver.clone(),
         shared,
         retentions: Retentions::load(claims.beside("backup-retentions.json")),
         claims,
@@ -137,7 +157,8 @@ fn spawn(
     };
     // The workers go on meanwhile, as they do without the control plane.
     let run = move || BACKUP.repeat(|| agent.run());
-    BACKUP.spawn("backup", run).context("cannot start the backup thread")
+    BACKUP.spawn("backup", run).context("cannot start the backup thread")?;
+    Ok(saver)
 }
 
 impl Agent {
@@ -155,12 +176,13 @@ impl Agent {
             report.standbys = standbys;
             self.stopping.retain(|(_, worker)| worker.strong_count() > 0);
             report.stopping = self.stopping.iter().map(|(volume, _)| *volume).collect();
-            report.stopping.extend(self.jobs.volumes());
-            report.mail = Some(lock(&self.shared.exchange).mail());
+            match &self.saver {
+                Some(saver) => report.stopping.extend(saver.volumes()),
+                None => report.format = FORMAT_WITHOUT_SAVES,
+            }
             report.history = self.names.take_report();
             let (mut pause, asked) = (HEARTBEAT_EVERY, Time::now());
             let answer = self.shared.control.backup_report(&report).ok();
-            self.jobs.follow(answer.as_ref());
             if let Some(answer) = answer {
                 self.follow(&answer, asked);
                 self.names.follow(&answer);
@@ -168,11 +190,12 @@ impl Agent {
                     pause = HEARTBEAT_WHILE_OFF;
                 } else if self.names.is_running() {
                     pause = HEARTBEAT_WHILE_COPYING;
-                } else if !self.workers.is_empty() || lock(&self.shared.exchange).is_awaited() {
+                } else if !self.workers.is_empty() {
                     pause = HEARTBEAT_WHILE_ARCHIVING;
                 }
             }
-            thread::sleep(pause);
+            // A save ends this early when the node has yet to hear that backup is on.
+            thread::park_timeout(pause);
         }
     }
 
@@ -181,6 +204,9 @@ impl Agent {
         BackupOrders { assignment, format, orders, .. }: &BackupOrders,
         asked: Time,
     ) {
+        if let Some(saver) = &self.saver {
+            saver.follow(assignment.config.as_ref().map(|config| &config.url));
+        }
         self.claims.learn(orders);
         self.retentions.learn(orders);
         let standbys = orders.iter().filter(|order| order.stand_by).map(|order| order.volume);

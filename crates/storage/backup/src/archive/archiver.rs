@@ -1,5 +1,5 @@
 //! The archiver of format 1: tails the log, takes images and snapshots, publishes the index. A node uses it only while
-//! another still runs 0.2.0; see `incremental` for format 2.
+//! another runs an earlier release, and the volume has no later backup; see `incremental` for format 3.
 //!
 //! It keeps nothing that the bucket and the nodes do not have. After any bucket error it is dropped, and the next
 //! generation goes on from the newest index; so an outage costs no memory, and a crash needs no special care.
@@ -13,6 +13,7 @@ use types::{ClusterId, GroupId, Lsn, PageKey, Span, VolumeId};
 
 use super::collector::Collector;
 use super::lull::Lull;
+use super::records::Records;
 use super::tail::Tail;
 use crate::bucket::{Bucket, names, write};
 use crate::catalog::{check_owner, is_newest, snapshot_name};
@@ -95,7 +96,7 @@ struct Unfinished {
 /// See the module's description.
 pub struct Archiver<'a, C> {
     bucket: &'a dyn Bucket,
-    tail: Tail<C>,
+    tail: Tail<C, Records>,
     engine: Engine,
     settings: Settings,
     index: Index,
@@ -139,7 +140,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             None => Index { volume, created: now, steady: now, ..Index::default() },
             Some(Stored::Images(index)) => index,
             Some(Stored::Layers(_)) => {
-                bail!("the backup has format 2, which this archiver does not write")
+                bail!("the backup has a later format, which this archiver does not write")
             }
         };
         ensure!(index.generation < generation, "another node has taken over this volume's backup");
@@ -153,7 +154,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             bucket,
             engine,
             settings,
-            tail: Tail::new(reader, position.map(|position| Tailer::new(position, 0))),
+            tail: Tail::new(reader, Records::new(position.map(|after| Tailer::new(after, 0)))),
             index,
             next_index: 0,
             next_chunk: 0,
@@ -202,10 +203,10 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         if surveying {
             self.tail.survey(now);
         }
-        let before = self.tail.buffer.len();
+        let before = self.tail.buffer.records.len();
         let is_intact = self.tail.fill(self.settings.object_bytes as usize);
-        let is_full = self.tail.buffer_bytes >= self.settings.object_bytes as usize;
-        let is_quiet = surveying && before > 0 && self.tail.buffer.len() == before;
+        let is_full = self.tail.buffer.bytes >= self.settings.object_bytes as usize;
+        let is_quiet = surveying && before > 0 && self.tail.buffer.records.len() == before;
         let may_scan = !is_full || self.steps.is_multiple_of(SCAN_EVERY_WHILE_BEHIND);
         let scanned = is_intact && may_scan && self.scan()?;
         let awaited = self.unfinished.as_ref().is_some_and(|image| image.next.is_none());
@@ -214,7 +215,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         {
             self.publish(is_intact)?;
         }
-        let begun = self.tail.buffer.is_empty() && self.begin_image(now);
+        let begun = self.tail.buffer.records.is_empty() && self.begin_image(now);
         self.progress.problem.clone_from(&self.tail.problem);
         self.progress.unannounced_in = self.tail.unannounced_in;
         Ok(is_full || scanned || begun)
@@ -248,7 +249,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         }
         let watermark = self.tail.reader.watermark;
         let start =
-            self.tail.tailer.get_or_insert_with(|| Tailer::new(durable, watermark)).position;
+            self.tail.buffer.tailer.get_or_insert_with(|| Tailer::new(durable, watermark)).position;
         self.archived = start;
         let image = Image {
             generation: self.index.generation,
@@ -308,12 +309,13 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
     /// Uploads the buffer as the next log object of every open image.
     fn flush(&mut self, now: Time) -> anyhow::Result<()> {
-        let Some(tailer) = self.tail.tailer.as_ref().filter(|_| !self.tail.buffer.is_empty())
+        let Some(tailer) =
+            self.tail.buffer.tailer.as_ref().filter(|_| !self.tail.buffer.records.is_empty())
         else {
             return Ok(());
         };
         let (end, watermark) = (tailer.position, tailer.watermark);
-        let records = std::mem::take(&mut self.tail.buffer);
+        let records = std::mem::take(&mut self.tail.buffer.records);
         let times = records.iter().filter_map(|record| self.engine.time_of(record, now));
         self.tail.coverage.committed = times.fold(self.tail.coverage.committed, Time::max);
         let content =
@@ -321,7 +323,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let stored = self.upload(Folder::Log, self.index.next_log, &content)?;
         self.index.next_log += 1;
         self.progress.log_bytes += end.end.bytes_since(self.archived.end);
-        (self.archived, self.tail.buffer_bytes) = (end, 0);
+        (self.archived, self.tail.buffer.bytes) = (end, 0);
         let unfinished = self.unfinished.as_mut().map(|unfinished| &mut unfinished.image);
         for image in self.index.images.iter_mut().filter(|image| image.open).chain(unfinished) {
             (image.log.end, image.end_record, image.end) =
@@ -344,7 +346,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             let position = self.archived.end;
             tracing::warn!(%volume, %position, "the backup has a gap: the nodes no longer have the log; taking a new image");
             self.index.images.iter_mut().for_each(|image| image.open = false);
-            (self.tail.tailer, self.unfinished) = (None, None);
+            (self.tail.buffer.tailer, self.unfinished) = (None, None);
             self.progress.gaps += 1;
         }
         let elapsed = self.steady.since(std::mem::replace(&mut self.index.steady, self.steady));

@@ -2,30 +2,46 @@
 
 use std::time::Duration;
 
-use protocol::Record;
-use types::GroupId;
+use types::{GroupId, Lsn};
 
 use super::coverage::Coverage;
-use crate::source::{Cluster, Pulled, Reader, Survey, Tailer, weight};
+use crate::source::{Cluster, Reader, Survey};
 use crate::time::Time;
 
 /// For this long after the control plane has answered, a volume that it let write is taken to follow no region.
 const ORDER_LASTS: Duration = Duration::from_secs(3);
-/// Log that is requested from all groups together, and the least from one. Decoded, small records take several
-/// times that.
+/// Log that is requested from all groups together, and the least from one, before compression.
 const PULL_BYTES: u32 = 1 << 20;
 const PULL_BYTES_MIN: u32 = 64 << 10;
 
+/// What puts the groups' log in order, and keeps it for the next log object.
+pub(super) trait Buffer {
+    /// End of the last record that it has in order; `None` at first and after a gap.
+    fn position(&self) -> Option<Lsn>;
+
+    /// Takes the records that come next, until it has about `bytes_max`. Returns whether it has that much.
+    fn release(&mut self, bytes_max: usize) -> anyhow::Result<bool>;
+
+    /// Whether it has released all that it has of this group.
+    fn wants(&self, group: GroupId) -> bool;
+
+    /// Reads the group's log after its position. Returns whether some of that is final; `None` if the nodes no longer
+    /// have it.
+    fn pull(
+        &mut self,
+        reader: &mut Reader<impl Cluster>,
+        survey: &Survey,
+        bytes_max: u32,
+    ) -> anyhow::Result<Option<bool>>;
+}
+
 /// See the module's description.
-pub(super) struct Tail<C> {
+pub(super) struct Tail<C, B> {
     pub reader: Reader<C>,
-    /// `None` at first and after a gap.
-    pub tailer: Option<Tailer>,
-    /// Released records, and their size.
-    pub buffer: Vec<Record>,
-    pub buffer_bytes: usize,
+    pub buffer: B,
     pub coverage: Coverage,
-    surveys: Vec<Survey>,
+    /// Of the groups that answered, in order.
+    pub surveys: Vec<Survey>,
     pub surveyed: Time,
     /// For a volume that follows another region: the commits before this moment have reached its nodes. Zero for
     /// any volume that may lack commits of another region from any time.
@@ -36,13 +52,11 @@ pub(super) struct Tail<C> {
     pub unannounced_in: Option<u64>,
 }
 
-impl<C: Cluster> Tail<C> {
-    pub fn new(reader: Reader<C>, tailer: Option<Tailer>) -> Tail<C> {
+impl<C: Cluster, B: Buffer> Tail<C, B> {
+    pub fn new(reader: Reader<C>, buffer: B) -> Tail<C, B> {
         Tail {
             reader,
-            tailer,
-            buffer: Vec::new(),
-            buffer_bytes: 0,
+            buffer,
             coverage: Coverage::default(),
             surveys: Vec::new(),
             surveyed: Time(0),
@@ -93,40 +107,35 @@ impl<C: Cluster> Tail<C> {
 
     /// Fills the buffer with the next records, up to `bytes_max`. False when the nodes no longer have them.
     pub fn fill(&mut self, bytes_max: usize) -> bool {
-        let Some(tailer) = &mut self.tailer else { return true };
-        let pull_bytes = PULL_BYTES.min((bytes_max / 2) as u32) / self.reader.groups().max(1);
-        let pull_bytes = pull_bytes.max(PULL_BYTES_MIN);
+        let Some(start) = self.buffer.position() else { return true };
         // A group that has nothing more to give in this step is not asked again.
-        let mut surveys: Vec<&Survey> = self.surveys.iter().collect();
+        let mut surveys: Vec<&Survey> =
+            self.surveys.iter().filter(|survey| survey.complete > start).collect();
+        let pull_bytes = PULL_BYTES.min((bytes_max / 2) as u32) / surveys.len().max(1) as u32;
+        let pull_bytes = pull_bytes.max(PULL_BYTES_MIN);
         let mut is_intact = true;
         loop {
-            while self.buffer_bytes < bytes_max {
-                let Some(record) = tailer.release() else { break };
-                self.buffer_bytes += weight(&record);
-                self.buffer.push(record);
-            }
-            let after = tailer.position.end;
-            if self.buffer_bytes >= bytes_max || after >= self.reader.durable.end {
+            let is_full = self.buffer.release(bytes_max).unwrap_or_else(|error| {
+                self.problem = Some(format!("{error:#}"));
+                true
+            });
+            let after = self.buffer.position().unwrap_or(start);
+            if is_full || after >= self.reader.durable.end {
                 return true;
             }
             let mut took = false;
             surveys.retain(|survey| {
-                if !tailer.wants(survey.group) || survey.complete <= after {
+                if !self.buffer.wants(survey.group) || survey.complete <= after {
                     return true;
                 }
-                let more = match self.reader.pull(survey, after, pull_bytes) {
-                    Ok(Pulled::Batches(batches, upto)) => tailer.take(survey.group, batches, upto),
-                    Ok(Pulled::Forgotten) => {
-                        is_intact = false;
-                        false
-                    }
-                    Err(error) => {
-                        self.problem = Some(format!("{error:#}"));
-                        false
-                    }
-                };
-                took |= more;
-                more
+                let pulled = self.buffer.pull(&mut self.reader, survey, pull_bytes);
+                let pulled = pulled.unwrap_or_else(|error| {
+                    self.problem = Some(format!("{error:#}"));
+                    Some(false)
+                });
+                is_intact &= pulled.is_some();
+                took |= pulled == Some(true);
+                pulled == Some(true)
             });
             if !took {
                 return is_intact;

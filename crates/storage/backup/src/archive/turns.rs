@@ -18,13 +18,13 @@ struct Queue {
 
 /// Admits tasks in the order in which they came, up to a limit on their load.
 #[derive(Default)]
-struct Gate {
+pub(super) struct Gate {
     queue: Mutex<Queue>,
     changed: Condvar,
 }
 
 impl Gate {
-    fn pass<T>(&self, (load, limit): (u64, u64), work: impl FnOnce() -> T) -> T {
+    pub fn pass<T>(&self, (load, limit): (u64, u64), work: impl FnOnce() -> T) -> T {
         let mut queue = lock(&self.queue);
         let ticket = queue.issued;
         queue.issued += 1;
@@ -36,10 +36,18 @@ impl Gate {
         queue.load += load;
         drop(queue);
         self.changed.notify_all();
-        let result = work();
-        lock(&self.queue).load -= load;
-        self.changed.notify_all();
-        result
+        let _admitted = Admitted(self, load);
+        work()
+    }
+}
+
+/// Gives its load back, also after a panic.
+struct Admitted<'a>(&'a Gate, u64);
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.queue).load -= self.1;
+        self.0.changed.notify_all();
     }
 }
 
@@ -47,8 +55,6 @@ impl Gate {
 #[derive(Default)]
 pub(super) struct Turns {
     uploads: Gate,
-    cuts: Gate,
-    compactions: Gate,
     collections: Gate,
 }
 
@@ -57,10 +63,8 @@ impl Turns {
     pub fn take<T>(&self, (lane, bytes): (Lane, u64), work: impl FnOnce() -> T) -> T {
         match lane {
             Lane::Upload => self.uploads.pass((bytes, UPLOAD_BYTES_MAX), work),
-            Lane::Cut => self.cuts.pass((1, 1), work),
-            Lane::Compact => self.compactions.pass((1, 1), work),
             Lane::Collect => self.collections.pass((1, 1), work),
-            Lane::Publish | Lane::Poll => work(),
+            Lane::Publish | Lane::Poll | Lane::Save | Lane::Page => work(),
         }
     }
 }

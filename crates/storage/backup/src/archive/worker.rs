@@ -16,10 +16,8 @@ use telemetry::jobs::{BACKUP, Panicked};
 use types::{Lsn, NodeId, VolumeId};
 
 use super::archiver::{Archiver, SURVEY_EVERY, Settings, newest_intact_index};
-use super::exchange::Exchange;
 use super::incremental::{
-    Coordinator, Done, HeldLogLost, Lane, Receipt, Space, Standby, Start, Task, Tuning,
-    check_location,
+    Coordinator, Done, HeldLogLost, Lane, Space, Standby, Start, Task, Tuning, check_location,
 };
 use super::turns::Turns;
 use crate::bucket::{Bucket as _, Store, lock};
@@ -36,7 +34,9 @@ const RESTART_AFTER: Duration = Duration::from_secs(2);
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 /// A control plane of 0.2.0 passes on no requests, so the archiver assumes one this often.
 const UNASKED_EVERY: Duration = Duration::from_secs(4);
-/// Compactions and garbage collection yield to the node's other work, but still get a share of a busy processor.
+/// The format that came with the first control plane that passes them on.
+const REQUESTS_FORMAT: u32 = 2;
+/// Saves and garbage collection yield to the node's other work, but still get a share of a busy processor.
 const NICE: i32 = 5;
 /// Longest time until it notices an order.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -53,8 +53,6 @@ pub(super) struct Shared {
     pub engine: Engine,
     pub space: Arc<Space>,
     pub turns: Turns,
-    pub exchange: Mutex<Exchange<(Receipt, Weak<Sender<Done>>)>>,
-    pub jobs: Counter,
     pub uploaded_bytes: Counter,
     pub log_bytes: Counter,
     pub gaps: Counter,
@@ -109,8 +107,6 @@ pub(super) struct Worker {
     pub config: BackupConfig,
     pub orders: Mutex<Orders>,
     state: Mutex<State>,
-    /// Each of its compactions on this node has a reference.
-    compacting: Arc<()>,
 }
 
 impl Worker {
@@ -130,14 +126,8 @@ impl Worker {
             "backing up volume"
         };
         tracing::info!(%volume, url = config.url, "{what}");
-        let worker = Arc::new(Worker {
-            shared,
-            volume,
-            config,
-            orders: orders.into(),
-            state: state.into(),
-            compacting: Arc::default(),
-        });
+        let worker =
+            Arc::new(Worker { shared, volume, config, orders: orders.into(), state: state.into() });
         let own = Arc::clone(&worker);
         BACKUP.spawn("archiver", move || own.run())?;
         let own = Arc::clone(&worker);
@@ -282,7 +272,7 @@ impl Worker {
     /// One step without a generation. Returns whether more log is waiting.
     fn hold_log(&self, standby: &mut Option<Standby<PromptCluster>>, orders: &Orders) -> bool {
         let (shared, order) = (&self.shared, &orders.order);
-        // Log is of no use before a backup in format 2 has begun.
+        // Log is of no use before a backup in format 2 or later has begun.
         if standby.is_none() && (orders.claimed.is_some() || order.archived_lsn.is_some()) {
             let (tuning, space) = (Tuning::new(orders.retention), Arc::clone(&shared.space));
             *standby = Standby::new(self.prompt_cluster(), shared.engine, tuning, space).ok();
@@ -364,17 +354,16 @@ impl Worker {
             }
             if order.requests != last.order.requests
                 || (*stop && stopping.is_none())
-                || (orders.format < BACKUP_FORMAT && requested.elapsed() >= UNASKED_EVERY)
+                || (orders.format < REQUESTS_FORMAT && requested.elapsed() >= UNASKED_EVERY)
             {
                 coordinator.request();
                 requested = Instant::now();
             }
             coordinator.set_received_before(order.received_before_us.map(Time));
             coordinator.set_retention(orders.retention);
-            let own = Arc::downgrade(&sender);
-            let elsewhere =
-                lock(&self.shared.exchange).capacity(|(_, results)| results.ptr_eq(&own));
-            coordinator.set_compactions_max(1 + elsewhere);
+            if orders.format >= BACKUP_FORMAT {
+                coordinator.allow_saves();
+            }
             self.state().status.retention_seconds = Some(orders.retention.as_secs());
             stopping = stopping.or(stop.then(Instant::now));
             last = orders;
@@ -397,30 +386,22 @@ impl Worker {
         }
     }
 
-    /// A task whose generation has ended before its turn is dropped. While this node compacts one group, others take the next.
+    /// A task whose generation has ended before its turn is dropped.
     fn spawn_task(
         &self,
         task: Task,
         bucket: &Arc<Store>,
         results: Weak<Sender<Done>>,
     ) -> anyhow::Result<()> {
-        if Arc::strong_count(&self.compacting) > 1
-            && let Some((job, receipt)) = task.to_job(&**bucket)
-            && lock(&self.shared.exchange).give(job, (receipt, results.clone()), Instant::now())
-        {
-            return Ok(());
-        }
-        let compacting = (task.lane == Lane::Compact).then(|| Arc::clone(&self.compacting));
         let (shared, bucket, cluster) =
             (Arc::clone(&self.shared), Arc::clone(bucket), self.cluster());
         spawn(move || {
-            if matches!(task.lane, Lane::Compact | Lane::Collect) {
+            if task.lane == Lane::Collect {
                 lower_priority();
             }
             let done = shared.turns.take((task.lane, task.upload_bytes()), || {
                 (results.strong_count() > 0).then(|| task.run_contained(&*bucket, cluster))
             });
-            drop(compacting);
             if done.as_ref().is_some_and(Done::has_panicked) {
                 BACKUP.back_off();
             }
@@ -453,7 +434,7 @@ impl Worker {
         status.complete_before_us = complete_before.map(|time| time.0);
     }
 
-    /// Writes format 1 until every node knows format 2 (rule B21).
+    /// Writes format 1 until every node knows format 3 (rule B21).
     fn archive_images(&self, bucket: &Store) -> anyhow::Result<()> {
         let (shared, retention) = (&self.shared, self.orders().retention);
         let mut archiver = Archiver::start(

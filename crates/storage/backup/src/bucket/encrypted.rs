@@ -1,4 +1,5 @@
-//! Encryption of the objects that hold data: log objects, chunks, manifests, and each part of a delta file.
+//! Encryption of the objects that hold data: log objects, chunks, manifests, each part of a delta file, and a save's
+//! list of files. That list has the keys of those files, which the nodes have encrypted already.
 //!
 //! A volume's data key is stored beside them in `keys/`, wrapped by the master keys, so the bucket and a
 //! master key are all that a restore needs. Archivers that start at the same moment may each create a key;
@@ -15,6 +16,7 @@ use types::VolumeId;
 use super::Bucket;
 use crate::format::FormatError;
 use crate::format::keys::VOLUMES;
+use crate::format::save::LIST_SUFFIX;
 
 pub(crate) const MAGIC: [u8; 5] = *b"6fBE\x01";
 
@@ -43,6 +45,7 @@ fn volume_of(name: &str) -> Option<VolumeId> {
     match parts.next()? {
         "log" | "chunks" | "manifests" => Some(volume),
         "deltas" if name.contains('@') => Some(volume),
+        "pages" if name.ends_with(LIST_SUFFIX) => Some(volume),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! What about a bucket endangers the backups in it, or costs money for nothing (rules B38 and B39).
 //!
 //! The lifecycle rules show it beforehand, if the credentials may read them. The headers of ordinary answers show most of
-//! it with any credentials, so each volume's oldest chunk is read too.
+//! it with any credentials, so each volume's oldest pages are read too.
 
 use bytes::Bytes;
 use types::VolumeId;
@@ -14,8 +14,11 @@ use super::{Bucket as _, in_parallel};
 use crate::format::id::Kind;
 use crate::format::index::Index;
 use crate::format::keys::{Folder, VOLUMES};
+use crate::format::save::{GroupFolder, LIST_SUFFIX};
 use crate::layers::objects::{Objects, Stored};
 
+/// The names that one request lists.
+const LISTED_AT_ONCE: usize = 1000;
 const LEAVE_ALONE: &str = "a backup needs its oldest objects for as long as it exists, and deletes the others itself. \
     Exclude this prefix from the rule, then check an existing backup with `sixfold backup verify`";
 
@@ -121,7 +124,7 @@ impl Hazards {
 
 /// The name of a data key that is missing, and whether the latest point needs it.
 fn find_missing_key(store: &Store, index: &Index) -> anyhow::Result<Option<(String, bool)>> {
-    let (volume, oldest) = (index.volume, read_oldest_chunk(store, index.volume)?);
+    let (volume, oldest) = (index.volume, read_oldest_pages(store, index.volume)?);
     if oldest.is_none() && !store.encrypts() {
         return Ok(None);
     }
@@ -130,9 +133,13 @@ fn find_missing_key(store: &Store, index: &Index) -> anyhow::Result<Option<(Stri
         return Ok(oldest.map(|(key, has_others)| (key, !has_others || index.images.len() <= 1)));
     };
     let series = root.series.iter().rfind(|series| series.first.is_some());
-    if let Some(era) = series.and_then(|series| series.groups.first()?.eras.last())
-        && let Some((key, _)) =
-            missing_key(store, volume, &Kind::Manifests.key(volume, era.manifest))?
+    let era = series.and_then(|series| series.groups.first()?.eras.last());
+    let save = series.and_then(|series| series.saves.as_ref()?.last);
+    let newest = era.map(|era| Kind::Manifests.key(volume, era.manifest));
+    let newest =
+        newest.or(save.map(|save| GroupFolder { volume, group: save.group }.list(save.id)));
+    if let Some(object) = newest
+        && let Some((key, _)) = missing_key(store, volume, &object)?
     {
         return Ok(Some((key, true)));
     }
@@ -140,10 +147,20 @@ fn find_missing_key(store: &Store, index: &Index) -> anyhow::Result<Option<(Stri
     Ok(oldest.map(|(key, _)| (key, series.is_none_or(|series| series.number == 1))))
 }
 
-/// Returns the name of the chunk's data key if that is missing, and whether the volume has others.
-fn read_oldest_chunk(store: &Store, volume: VolumeId) -> anyhow::Result<Option<(String, bool)>> {
+/// Reads the oldest chunk, or else the oldest save of group 0. Returns the name of its data key if that is missing, and
+/// whether the volume has others.
+fn read_oldest_pages(store: &Store, volume: VolumeId) -> anyhow::Result<Option<(String, bool)>> {
     let folder = Folder::Chunks.of(volume);
     // Every name sorts after this one.
-    let Some(name) = store.list_after(&folder, "0", 1)?.pop() else { return Ok(None) };
-    missing_key(store, volume, &format!("{folder}/{name}"))
+    if let Some(name) = store.list_after(&folder, "0", 1)?.pop() {
+        return missing_key(store, volume, &format!("{folder}/{name}"));
+    }
+    let folder = GroupFolder { volume, group: 0 }.path();
+    let names = store.list_after(&folder, "0", LISTED_AT_ONCE)?;
+    // The parts outlive the lists, and so are the first to meet a lifecycle rule.
+    if let Some(part) = names.first() {
+        store.get_range(&format!("{folder}/{part}"), 0..1)?;
+    }
+    let list = names.iter().find(|name| name.ends_with(LIST_SUFFIX));
+    list.map_or(Ok(None), |name| missing_key(store, volume, &format!("{folder}/{name}")))
 }

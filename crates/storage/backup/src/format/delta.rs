@@ -1,19 +1,16 @@
-//! A delta file: changes of one group sorted by key, in blocks that can be read alone, and a table of those blocks.
+//! A delta file of format 2: changes of one group sorted by key, in blocks that can be read alone, and a table of those blocks.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use types::{Lsn, PageKey, Span};
 
-use super::fields::{Fields, FormatError, check, put_bytes};
+use super::fields::{Fields, FormatError, check};
 
 const APPLY: u8 = 0;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const APPLY_AGAIN: u8 = 3;
-/// Bytes of an entry without its body or content.
-pub const ENTRY_BYTES: usize = PageKey::SIZE + 8 + 8 + 4 + 1 + 4;
 
 /// What an entry does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,15 +58,6 @@ impl Entry {
         };
         Bounds { first: self.key, last, low: self.span.end, high: self.span.end }
     }
-
-    /// Bytes of its body or content.
-    #[must_use]
-    pub fn payload_bytes(&self) -> usize {
-        match &self.action {
-            Action::Apply(bytes) | Action::Put(bytes) => bytes.len(),
-            Action::Delete(_) => PageKey::SIZE,
-        }
-    }
 }
 
 /// The keys and record ends of some entries, all inclusive. A deletion counts with its whole range.
@@ -101,69 +89,6 @@ impl Bounds {
     #[must_use]
     pub fn touches(&self, keys: &Range<PageKey>, after: Lsn, upto: Lsn) -> bool {
         self.first < keys.end && self.last >= keys.start && self.high > after && self.low <= upto
-    }
-}
-
-/// A block that is being filled. A record that changes several of its pages is stored once.
-#[derive(Debug, Default)]
-pub struct BlockBuilder {
-    content: Vec<u8>,
-    bounds: Option<Bounds>,
-    count: u32,
-    /// The first entry that has each record's body, by the record's start and end.
-    bodies: BTreeMap<(Lsn, Lsn), (u32, Bytes)>,
-    largest: usize,
-}
-
-impl BlockBuilder {
-    /// The entry of this block that has the same record.
-    pub(crate) fn earlier_copy(&self, entry: &Entry) -> Option<u32> {
-        let (at, body) = self.bodies.get(&(entry.span.start, entry.span.end))?;
-        matches!(&entry.action, Action::Apply(own) if own == body).then_some(*at)
-    }
-
-    /// Whether the entry fits. The largest body does not count, so that a record of many pages is not repeated for each.
-    #[must_use]
-    pub fn has_room(&self, entry: &Entry, bytes_max: usize) -> bool {
-        let more = if self.earlier_copy(entry).is_some() { 0 } else { entry.payload_bytes() };
-        self.count == 0 || self.content.len() + more <= bytes_max + self.largest.max(more)
-    }
-
-    /// Appends an entry.
-    pub fn push(&mut self, entry: &Entry) {
-        let (copy, out) = (self.earlier_copy(entry), &mut self.content);
-        out.put_slice(&entry.key.0);
-        out.put_u64_le(entry.span.end.0);
-        out.put_u64_le(entry.span.end.bytes_since(entry.span.start));
-        out.put_u32_le(entry.order);
-        match (&entry.action, copy) {
-            (Action::Apply(_), Some(at)) => {
-                out.put_u8(APPLY_AGAIN);
-                out.put_u32_le(at);
-            }
-            (Action::Apply(body), None) => {
-                out.put_u8(APPLY);
-                put_bytes(out, body);
-                self.bodies.insert((entry.span.start, entry.span.end), (self.count, body.clone()));
-            }
-            (Action::Put(content), _) => {
-                out.put_u8(PUT);
-                put_bytes(out, content);
-            }
-            (Action::Delete(to), _) => {
-                out.put_u8(DELETE);
-                out.put_slice(&to.0);
-            }
-        }
-        self.largest = self.largest.max(entry.payload_bytes());
-        self.bounds = Some(self.bounds.map_or(entry.bounds(), |known| known.join(entry.bounds())));
-        self.count += 1;
-    }
-
-    /// Its bounds and content; `None` if it is empty.
-    #[must_use]
-    pub fn finish(self) -> Option<(Bounds, Vec<u8>)> {
-        Some((self.bounds?, self.content))
     }
 }
 
@@ -202,20 +127,6 @@ pub fn decode_block(content: Bytes) -> Result<Vec<Entry>, FormatError> {
 pub struct Table(pub Vec<(Bounds, Range<u64>)>);
 
 impl Table {
-    /// Its content.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        for (bounds, bytes) in &self.0 {
-            out.put_slice(&bounds.first.0);
-            out.put_slice(&bounds.last.0);
-            out.put_u64_le(bounds.low.0);
-            out.put_u64_le(bounds.high.0);
-            out.put_u64_le(bytes.end);
-        }
-        out
-    }
-
     /// Reads its content.
     ///
     /// # Errors

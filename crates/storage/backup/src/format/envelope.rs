@@ -9,8 +9,12 @@ use super::fields::{Fields, FormatError, check};
 const MAGIC: [u8; 4] = *b"6fBK";
 const VERSION: u8 = 1;
 /// The version of an index of format 2, which makes older programs refuse the backup.
-pub(crate) const ROOT_VERSION: u8 = 2;
+pub(crate) const VERSION_2: u8 = 2;
+/// The version of an index or a log object of format 3.
+pub(crate) const VERSION_3: u8 = 3;
 const LEVEL: i32 = 1;
+/// At this level zstd does little more than copy.
+const COPYING_LEVEL: i32 = -1000;
 /// Largest content: a few megabytes, and one record with a full batch in each of many groups.
 pub const CONTENT_BYTES_MAX: u64 = 1 << 30;
 /// The most memory that an object's own word for its size gets.
@@ -30,6 +34,11 @@ pub fn seal(key: &str, content: &[u8]) -> Bytes {
 /// The first half of [`seal`], for an object whose key depends on its size.
 pub(crate) fn pack(content: &[u8]) -> Vec<u8> {
     zstd::bulk::compress(content, LEVEL).expect("compressing in memory succeeds")
+}
+
+/// [`pack`] for content that is compressed already.
+pub(crate) fn pack_compressed(content: &[u8]) -> Vec<u8> {
+    zstd::bulk::compress(content, COPYING_LEVEL).expect("compressing in memory succeeds")
 }
 
 /// The second half.

@@ -1,4 +1,4 @@
-//! The names of the objects of format 2.
+//! The names of the objects of formats 2 and 3.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use types::VolumeId;
 
 use super::keys::{Folder, Name, VOLUMES};
 
-/// The folders of a volume. Unlike [`Folder`], it includes those that format 2 added.
+/// The folders of a volume. Unlike [`Folder`], it includes those that later formats added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// One empty object per start of an archiver.
@@ -20,7 +20,9 @@ pub enum Kind {
     Chunks,
     /// The files of delta runs.
     Deltas,
-    /// Groups' manifests, and pages of the log table.
+    /// One folder for each group, with its saves.
+    Pages,
+    /// Pages of the tables of log objects and saves, and the groups' manifests of format 2.
     Manifests,
     /// When each pin was last renewed.
     Leases,
@@ -40,6 +42,7 @@ impl Kind {
             Kind::Log => "log",
             Kind::Chunks => "chunks",
             Kind::Deltas => "deltas",
+            Kind::Pages => "pages",
             Kind::Manifests => "manifests",
             Kind::Leases => "leases",
             Kind::Pinned => "pinned",

@@ -1,4 +1,4 @@
-//! A group's manifest: the chunks and delta runs that give its pages at any position of one era (rule B16).
+//! A group's manifest in format 2: the chunks and delta runs that give its pages at any position of one era (rule B16).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,7 +63,7 @@ pub struct FileRef {
     pub bounds: Bounds,
     /// Bytes of its entries.
     pub bytes: u64,
-    /// Whether it has large changes of evenly spaced pages, and nothing else. Such a file is never merged (rule B29).
+    /// Whether it has large changes of evenly spaced pages, and nothing else.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dense: bool,
 }
@@ -79,35 +79,10 @@ pub struct Run {
 }
 
 impl Run {
-    /// Whether all its files are dense.
-    #[must_use]
-    pub fn is_dense(&self) -> bool {
-        self.files.iter().all(|file| file.dense)
-    }
-
-    /// The run of some of its files, if there are any.
-    #[must_use]
-    pub fn only(&self, is_wanted: impl Fn(&FileRef) -> bool) -> Option<Run> {
-        let files: Vec<_> = self.files.iter().filter(|file| is_wanted(file)).cloned().collect();
-        (!files.is_empty()).then_some(Run { tier: self.tier, files })
-    }
-
-    /// Bytes of its entries.
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)
-    }
-
     /// Bytes of its objects.
     #[must_use]
     pub fn stored(&self) -> u64 {
         self.files.iter().map(|file| file.address.2).fold(0, u64::saturating_add)
-    }
-
-    /// The end of its last record.
-    #[must_use]
-    pub fn end(&self) -> Lsn {
-        self.files.iter().map(|file| file.bounds.high).max().unwrap_or_default()
     }
 }
 

@@ -1,7 +1,8 @@
 //! The objects of a backup and their keys. Pure; `FORMAT.md` describes the bytes.
 //!
 //! Reading order: [`keys`], [`envelope`] (compression and checksum), [`index`], [`log`], [`chunk`]; then what
-//! format 2 adds: `id`, `delta`, `manifest`, `log_table`, `series`, `root`. Those are public only for the tests.
+//! later formats add: `id`, `log_table`, `batch_log`, `save`, `save_table`, `series`, `root`, and for reading format 2
+//! `delta` and `manifest`. Those are public only for the tests.
 
 pub mod chunk;
 pub mod envelope;
@@ -10,6 +11,8 @@ pub mod index;
 pub mod keys;
 pub mod log;
 
+#[doc(hidden)]
+pub mod batch_log;
 #[doc(hidden)]
 pub mod delta;
 #[doc(hidden)]
@@ -20,6 +23,10 @@ pub mod log_table;
 pub mod manifest;
 #[doc(hidden)]
 pub mod root;
+#[doc(hidden)]
+pub mod save;
+#[doc(hidden)]
+pub mod save_table;
 #[doc(hidden)]
 pub mod series;
 pub(crate) mod tenure;

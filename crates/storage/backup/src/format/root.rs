@@ -1,6 +1,7 @@
-//! The index of format 2. Everything else is found from it, and writing it is what makes a change count (rule B4).
+//! The index of formats 2 and 3. Everything else is found from it, and writing it is what makes a change count (rule B4).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,9 @@ pub struct Snapshot {
     pub time: Time,
     /// The latest commit time up to there; zero if none is known.
     pub committed: Time,
+    /// In format 3, where the log begins that its point needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Point>,
 }
 
 /// See the module's description.
@@ -42,7 +46,7 @@ pub struct Root {
     pub swept: Id,
     /// The log objects.
     pub log: LogTable,
-    /// Oldest first. Only the last one gets new chunks and runs.
+    /// Oldest first. Only the last one gets new saves.
     pub series: Vec<Series>,
     /// The snapshots, by name.
     pub snapshots: BTreeMap<String, Snapshot>,
@@ -71,12 +75,35 @@ impl Root {
             };
             let points = series.first.into_iter().chain([series.cut, series.last]);
             let mut points = points.chain(root.snapshot_points(series));
+            let replays = root.snapshots.values().filter(|of| of.series == series.number);
+            let mut replays = replays.filter_map(|of| of.replay).chain([series.log_start()]);
+            check(replays.all(is_within), "a series' log begins after its end")?;
             let is_ordered = points.all(is_within) && series.last.next_log <= root.base.next_log;
             check(is_ordered, "a series' positions disagree")?;
         }
         let is_known = |snapshot: &Snapshot| root.numbered(snapshot.series).is_some();
         check(root.snapshots.values().all(is_known), "a snapshot has no series")?;
         Ok(root)
+    }
+
+    /// Whether it has format 3. It then never has an earlier one again, because the last series is never dropped.
+    #[must_use]
+    pub fn has_saves(&self) -> bool {
+        self.series.iter().any(|series| series.saves.is_some())
+    }
+
+    /// The stretches of log that its series and their snapshots need. They may overlap.
+    #[must_use]
+    pub fn needed_log(&self) -> Vec<Range<Point>> {
+        let series = self.series.iter().map(|series| series.log_start()..series.last);
+        let snapshots = self.snapshots.values().filter_map(|of| Some(of.replay?..of.point));
+        series.chain(snapshots).collect()
+    }
+
+    /// The numbers of those log objects.
+    #[must_use]
+    pub fn needed_log_numbers(&self) -> Vec<Range<u64>> {
+        self.needed_log().iter().map(|log| log.start.next_log..log.end.next_log).collect()
     }
 
     /// The series with this number.
@@ -128,11 +155,7 @@ impl Root {
             through: series.through,
             committed: series.committed,
             open: series.is_open(),
-            page_bytes: series
-                .groups
-                .iter()
-                .map(|group| group.summary.base)
-                .fold(0, u64::saturating_add),
+            page_bytes: series.page_bytes(),
             stored_bytes: self.stored_bytes(series),
             ..Image::default()
         };
@@ -148,13 +171,15 @@ impl Root {
     }
 
     fn stored_bytes(&self, series: &Series) -> u64 {
-        let numbers = series.log();
+        let numbers = series.log_start().next_log..series.last.next_log;
         let pages = self.log.pages.iter().filter(|page| numbers.contains(&page.numbers.start));
         let recent = self.log.recent.iter().filter(|log| numbers.contains(&log.number()));
         let eras = series.groups.iter().flat_map(|group| &group.eras).map(|era| era.stored);
         let fresh = series.groups.iter().flat_map(|group| &group.fresh).map(Run::stored);
         let log = pages.map(|page| page.stored).chain(recent.map(|log| log.stored));
-        log.chain(eras).chain(fresh).fold(0, u64::saturating_add)
+        let first = series.first.map_or(Lsn::MAX, |first| first.end);
+        let saves = series.saves.as_ref().map_or(0, |saves| saves.stored_bytes(first));
+        log.chain(eras).chain(fresh).fold(saves, u64::saturating_add)
     }
 
     /// Drops what restores nothing within `retention`, by the clock and by `base.steady` (rule B12); never the newest
@@ -174,13 +199,16 @@ impl Root {
             let passed = series.milestones.iter().take_while(is_passed).count();
             if let Some(first) = series.milestones.drain(..passed).next_back() {
                 (series.first, series.from) = (Some(first.point), series.from.max(first.time));
+                if let Some((saves, replay)) = series.saves.as_mut().zip(first.replay) {
+                    saves.replay = replay;
+                }
             }
             let (point, time) = (series.last, through.max(series.committed));
             let is_due = series.milestones.last().is_none_or(|last| {
                 last.time != time && steady.since(last.steady) >= retention / MILESTONES
             });
             if is_due && series.is_open() && series.has_moments() && time > series.from {
-                series.milestones.push(Milestone { point, time, steady });
+                series.milestones.push(Milestone { point, time, steady, replay: series.replay() });
             }
         }
         for image in &mut self.base.images {
@@ -194,18 +222,19 @@ impl Root {
         self.drop_unused();
     }
 
-    /// Forgets the series, eras and log objects that neither retention nor a snapshot keeps.
+    /// Forgets the series, saves, eras and log objects that neither retention nor a snapshot keeps.
     fn drop_unused(&mut self) {
         // The last series stays, so that its number is not given again.
         let last = self.series.last().map(|series| series.number);
         for mut series in std::mem::take(&mut self.series) {
             let kept: Vec<Lsn> = self.snapshot_points(&series).map(|point| point.end).collect();
-            if series.first.is_none()
-                && !series.is_open()
-                && kept.is_empty()
-                && Some(series.number) != last
-            {
+            if !series.is_retained() && kept.is_empty() && Some(series.number) != last {
                 continue;
+            }
+            let first = series.first.map_or(Lsn::ZERO, |first| first.end);
+            let first = series.is_retained().then_some(first);
+            if let Some(saves) = &mut series.saves {
+                saves.keep(first, &kept);
             }
             let mut groups = std::mem::take(&mut series.groups);
             for group in &mut groups {
@@ -217,7 +246,7 @@ impl Root {
             }
             self.series.push(Series { groups, ..series });
         }
-        let used: Vec<_> = self.series.iter().map(Series::log).collect();
+        let used = self.needed_log_numbers();
         let is_used = |from, to| used.iter().any(|used| used.start.max(from) < used.end.min(to));
         self.log.pages.retain(|page| is_used(page.numbers.start, page.numbers.end));
         self.log.recent.retain(|log| is_used(log.number(), log.point.next_log));

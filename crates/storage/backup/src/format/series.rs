@@ -1,6 +1,5 @@
-//! A series: one base, and everything that follows it without a gap.
-
-use std::ops::Range;
+//! A series: one base, and everything that follows it without a gap. Its pages are in saves, or in format 2 in the
+//! chunks and runs of its groups.
 
 use registry::text;
 use serde::{Deserialize, Serialize};
@@ -9,6 +8,7 @@ use types::{Lsn, PageKey};
 use super::id::{Id, hex_key};
 use super::log_table::Point;
 use super::manifest::Run;
+use super::save_table::SaveTable;
 use crate::time::Time;
 
 /// The positions of one group that one manifest serves.
@@ -34,7 +34,7 @@ impl Era {
     }
 }
 
-/// What decides on a group's next compaction, so that no manifest is read for that. Sizes are before compression.
+/// The sizes of a group, before compression. Only `base` is used here; release 0.3.0 plans its compactions by them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// Bytes of the newest chunks.
@@ -78,6 +78,9 @@ pub struct Milestone {
     pub time: Time,
     /// The index's `steady` clock then.
     pub steady: Time,
+    /// In format 3, where the log begins that the point needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Point>,
 }
 
 /// See the module's description.
@@ -85,12 +88,12 @@ pub struct Milestone {
 pub struct Series {
     /// Unique within the backup.
     pub number: u64,
-    /// The highest read point of its base.
+    /// In format 2, the highest read point of its base.
     #[serde(with = "text")]
     pub consistent: Lsn,
     /// The first point that it restores. `None` while its base is unfinished, and when only snapshots keep it.
     pub first: Option<Point>,
-    /// The log up to here is in delta runs.
+    /// The log up to here is in saves, or in delta runs.
     pub cut: Point,
     /// The end of its log.
     pub last: Point,
@@ -104,8 +107,11 @@ pub struct Series {
     pub closed: Option<Time>,
     /// Later candidates for `first`.
     pub milestones: Vec<Milestone>,
-    /// Its groups, from zero on.
+    /// In format 2, its groups, from zero on.
     pub groups: Vec<Group>,
+    /// In format 3, its saves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saves: Option<SaveTable>,
 }
 
 impl Series {
@@ -121,11 +127,35 @@ impl Series {
         self.first.is_some() && self.from <= self.through
     }
 
-    /// The numbers of the log objects that it needs.
+    /// Whether it keeps more than the points of snapshots: its base is unfinished, or it restores some positions.
     #[must_use]
-    pub fn log(&self) -> Range<u64> {
-        let first = self.first.map_or(u64::MAX, |first| first.next_log);
-        first.min(self.cut.next_log)..self.last.next_log
+    pub fn is_retained(&self) -> bool {
+        self.first.is_some() || self.is_open()
+    }
+
+    /// Where the log begins that its own positions need; it ends at `last`.
+    #[must_use]
+    pub fn log_start(&self) -> Point {
+        match &self.saves {
+            Some(saves) if self.is_retained() => saves.replay,
+            Some(_) => self.last,
+            None => {
+                self.first.filter(|first| first.next_log < self.cut.next_log).unwrap_or(self.cut)
+            }
+        }
+    }
+
+    /// In format 3, where the log begins that its last point needs.
+    #[must_use]
+    pub fn replay(&self) -> Option<Point> {
+        self.saves.as_ref().map(|_| self.cut)
+    }
+
+    /// Bytes of its newest pages, before compression.
+    #[must_use]
+    pub fn page_bytes(&self) -> u64 {
+        let saved = self.saves.as_ref().map_or(0, |saves| saves.bytes);
+        self.groups.iter().map(|group| group.summary.base).fold(saved, u64::saturating_add)
     }
 
     /// Whether it keeps every position of an era, and not only those of snapshots.

@@ -5,15 +5,18 @@ use std::ops::{ControlFlow, Range};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use types::{Lsn, Span};
+use types::{GroupId, Lsn, Span};
+use wire::{Batch, PackedBatch};
 
 use super::objects::Objects;
 use crate::bucket::in_parallel;
-use crate::format::envelope;
+use crate::format::batch_log::BatchLog;
 use crate::format::id::Kind;
 use crate::format::log::LogObject;
 use crate::format::log_table::{LogRef, Page};
 use crate::format::root::Root;
+use crate::format::{FormatError, envelope};
+use crate::source::Tailer;
 use crate::time::Time;
 
 /// What a log object of format 1 is taken to hold; its name does not say.
@@ -39,7 +42,42 @@ pub(crate) fn unlisted_keys(root: &Root, numbers: Range<u64>) -> Vec<LogKey> {
     (numbers.start..numbers.end.min(root.log.first)).map(key).collect()
 }
 
+/// A log object of any format, as records.
+fn open_log(key: &str, object: Bytes) -> Result<LogObject, FormatError> {
+    match envelope::open_up_to(envelope::VERSION_3, key, object)? {
+        (envelope::VERSION_3, content) => records(&BatchLog::decode(content)?),
+        (_, content) => LogObject::decode(content),
+    }
+}
+
+/// Joins the parts of an object's batches into its records.
+pub(crate) fn records(log: &BatchLog) -> Result<LogObject, FormatError> {
+    let mut groups: BTreeMap<GroupId, Vec<Batch>> = BTreeMap::new();
+    for (upto, encoded) in &log.batches {
+        let packed = PackedBatch::parse(encoded.clone());
+        let mut batch = packed.map_err(|_| FormatError::Malformed("a batch is damaged"))?.unpack();
+        batch.parts.retain(|part| part.meta.span.end <= *upto);
+        groups.entry(batch.header.segment.group).or_default().push(batch);
+    }
+    let mut tailer = Tailer::new(log.after, log.watermark);
+    for (group, batches) in groups {
+        tailer.take(group, batches, log.end);
+    }
+    let records = std::iter::from_fn(|| tailer.release()).collect();
+    if tailer.position.end != log.end {
+        return Err(FormatError::Malformed("its batches lack a record"));
+    }
+    Ok(LogObject { after: log.after, watermark: log.watermark, archived: log.archived, records })
+}
+
 impl Objects<'_> {
+    /// One log object, which must exist.
+    pub(crate) fn log_object(self, log: &LogRef) -> anyhow::Result<LogObject> {
+        let key = self.log_key(log);
+        let object = self.bucket.get(&key)?.ok_or_else(|| self.missing(&key))?;
+        open_log(&key, object).with_context(|| self.unusable(&key))
+    }
+
     fn page(self, page: &Page) -> anyhow::Result<Vec<LogRef>> {
         self.read(&self.key(Kind::Manifests, page.id), Page::decode)
     }
@@ -105,8 +143,7 @@ impl Objects<'_> {
                 Ok(fetch(key))
             })?;
             for ((key, _), object) in batch.iter().zip(fetched) {
-                let object = envelope::open(key, object?).and_then(LogObject::decode);
-                let object = object.with_context(|| self.unusable(key))?;
+                let object = open_log(key, object?).with_context(|| self.unusable(key))?;
                 if object.after != after {
                     return Err(self.misfit(key, "it does not follow the log object before it"));
                 }

@@ -1,4 +1,4 @@
-//! The manifests, chunks and delta files that an index keeps. The collector spares them, and a drill reads them.
+//! The manifests, chunks and delta files that an index keeps, and the pages of its tables. The collector spares them, and a drill reads them.
 
 use super::objects::Objects;
 use crate::format::id::{Id, Kind};
@@ -35,6 +35,8 @@ pub(crate) fn visit(
 ) -> anyhow::Result<()> {
     root.log.pages.iter().for_each(|page| take(Need::Manifest(page.id)));
     for series in &root.series {
+        let pages = series.saves.iter().flat_map(|saves| &saves.pages);
+        pages.for_each(|page| take(Need::Manifest(page.id)));
         for group in &series.groups {
             let fresh = group.fresh.iter().flat_map(|run| &run.files);
             fresh.cloned().map(Need::File).for_each(&mut *take);

@@ -1,5 +1,7 @@
-//! One volume's objects: its indexes in either format, and reads and writes that know a damaged backup from a location
+//! One volume's objects: its indexes in any format, and reads and writes that know a damaged backup from a location
 //! that has gone away (rule B20).
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -18,6 +20,10 @@ use crate::format::{FormatError, envelope};
 
 /// An index may be replaced between the listing and the read; it is looked for this often.
 const TRIES: usize = 5;
+/// Missing objects are looked for in so many listings of a folder, each of one request.
+const LISTINGS_MAX: usize = 4;
+const LISTED_AT_ONCE: usize = 1000;
+const DELETES_AT_ONCE: usize = 16;
 
 /// An object that the backup needs does not exist.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +124,24 @@ impl<'a> Objects<'a> {
         })
     }
 
+    /// Fails if a folder lacks one of these objects. Of very many, only the oldest are looked for.
+    pub fn check_listed(self, folder: &str, needed: &BTreeSet<Id>) -> anyhow::Result<()> {
+        let mut waiting = needed.iter().peekable();
+        for _ in 0..LISTINGS_MAX {
+            let Some(mut before) = waiting.peek().map(|id| id.to_string()) else { break };
+            before.pop();
+            let entries = self.bucket.list_after(folder, &before, LISTED_AT_ONCE)?;
+            let found: BTreeSet<Id> = entries.iter().filter_map(|entry| Id::parse(entry)).collect();
+            let is_listed = |id: &&Id| entries.len() < LISTED_AT_ONCE || Some(*id) <= found.last();
+            while let Some(id) = waiting.next_if(is_listed) {
+                if !found.contains(id) {
+                    return Err(self.missing(&format!("{folder}/{id}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Fails unless the writing generation's claim is there and is the newest.
     pub fn check_claim(self) -> anyhow::Result<()> {
         let Some(own) = self.generation else { return Ok(()) };
@@ -141,6 +165,19 @@ impl<'a> Objects<'a> {
         self.check_mounted().map(|()| bytes)
     }
 
+    /// Deletes these objects of a folder, unless a later generation exists. One that comes afterwards starts from an
+    /// index that does not need them (rule B8).
+    pub fn delete_all(self, folder: &str, entries: &[String]) -> anyhow::Result<()> {
+        if !entries.is_empty() {
+            self.check_claim()?;
+        }
+        for batch in entries.chunks(DELETES_AT_ONCE) {
+            let delete = |entry| self.bucket.delete(&format!("{folder}/{entry}"));
+            self.each(batch.iter().collect(), delete)?;
+        }
+        Ok(())
+    }
+
     pub fn put_json(self, key: &str, value: &impl Serialize) -> anyhow::Result<u64> {
         self.put(key, envelope::seal(key, &serde_json::to_vec(value)?))
     }
@@ -148,14 +185,15 @@ impl<'a> Objects<'a> {
     pub fn put_root(self, root: &Root) -> anyhow::Result<u64> {
         let key = self.key(Kind::Index, root.id());
         let packed = envelope::pack(&serde_json::to_vec(root)?);
-        self.put(&key, envelope::wrap_as(envelope::ROOT_VERSION, &key, &packed))
+        let version = if root.has_saves() { envelope::VERSION_3 } else { envelope::VERSION_2 };
+        self.put(&key, envelope::wrap_as(version, &key, &packed))
     }
 
     /// One index as it was written; `None` if it does not exist.
     pub fn index(self, id: Id) -> anyhow::Result<Option<Stored>> {
         let key = self.key(Kind::Index, id);
-        let decode = |object| match envelope::open_up_to(envelope::ROOT_VERSION, &key, object)? {
-            (envelope::ROOT_VERSION, content) => Root::decode(content).map(Stored::Layers),
+        let decode = |object| match envelope::open_up_to(envelope::VERSION_3, &key, object)? {
+            (envelope::VERSION_2.., content) => Root::decode(content).map(Stored::Layers),
             (_, content) => Index::decode(content).map(Stored::Images),
         };
         self.bucket.get(&key)?.map(decode).transpose().with_context(|| self.unusable(&key))
@@ -182,7 +220,7 @@ impl<'a> Objects<'a> {
         Ok(stored)
     }
 
-    /// The same of a backup that is known to have format 2.
+    /// The same of a backup that is known to have format 2 or 3.
     pub fn root(self) -> anyhow::Result<Root> {
         match self.newest()? {
             Some(Stored::Layers(root)) => Ok(root),
@@ -227,10 +265,15 @@ impl Names {
     }
 
     pub fn take(&mut self) -> anyhow::Result<Id> {
+        self.take_many(1)
+    }
+
+    /// The first of so many consecutive names.
+    pub fn take_many(&mut self, count: u64) -> anyhow::Result<Id> {
         let id = self.next;
-        self.next.number += 1;
-        let is_own = !self.next.number.is_multiple_of(Names::first_of(1));
-        anyhow::ensure!(is_own, "one step of the backup would write too many objects");
+        let left = Names::first_of(1) - 1 - id.number % Names::first_of(1);
+        anyhow::ensure!(count <= left, "one step of the backup would write too many objects");
+        self.next.number += count;
         Ok(id)
     }
 }

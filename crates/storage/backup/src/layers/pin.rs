@@ -1,4 +1,4 @@
-//! Keeps the chunks and delta files of a restore in the bucket while it is read (rule B14). Like the pin of an image,
+//! Keeps the saves, chunks and delta files of a restore in the bucket while it is read (rule B14). Like the pin of an image,
 //! it is a lease; the list of its objects is a second object, which is written once.
 
 use std::collections::BTreeSet;
@@ -20,10 +20,14 @@ struct Lease {
     renewed: Time,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Pinned {
-    chunks: Vec<Id>,
-    deltas: Vec<Id>,
+/// What one pin keeps, or all of them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Pinned {
+    pub chunks: BTreeSet<Id>,
+    pub deltas: BTreeSet<Id>,
+    /// Each with its group. A save keeps its files.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub saves: BTreeSet<(u32, Id)>,
 }
 
 fn decode<T: DeserializeOwned>(content: Bytes) -> Result<T, FormatError> {
@@ -32,16 +36,8 @@ fn decode<T: DeserializeOwned>(content: Bytes) -> Result<T, FormatError> {
 
 impl Objects<'_> {
     /// Pins objects that index `planned_from` needs, and then checks that none of them can have been deleted.
-    pub(crate) fn pin(
-        self,
-        planned_from: Id,
-        kept: &BTreeSet<(Kind, Id)>,
-        now: Time,
-    ) -> anyhow::Result<Id> {
-        let of =
-            |wanted| kept.iter().filter(|(kind, _)| *kind == wanted).map(|(_, id)| *id).collect();
-        let list =
-            serde_json::to_vec(&Pinned { chunks: of(Kind::Chunks), deltas: of(Kind::Deltas) })?;
+    pub(crate) fn pin(self, planned_from: Id, kept: &Pinned, now: Time) -> anyhow::Result<Id> {
+        let list = serde_json::to_vec(kept)?;
         let number = now.0.cast_unsigned() ^ u64::from(crc32c::crc32c(&list)) << 16;
         let pin = Id { generation: planned_from.generation, number: number & ((1 << 48) - 1) };
         self.renew(pin, now)?;
@@ -80,8 +76,8 @@ impl Objects<'_> {
     }
 
     /// Every object that is pinned. Removes the pins that have run out.
-    pub(crate) fn pinned(self, now: Time) -> anyhow::Result<BTreeSet<(Kind, Id)>> {
-        let mut kept = BTreeSet::new();
+    pub(crate) fn pinned(self, now: Time) -> anyhow::Result<Pinned> {
+        let mut kept = Pinned::default();
         let entries = self.bucket.list(&Kind::Leases.of(self.volume))?;
         for pin in entries.iter().filter_map(|entry| Id::parse(entry)) {
             match read(self.bucket, &self.key(Kind::Leases, pin), decode::<Lease>) {
@@ -95,8 +91,9 @@ impl Objects<'_> {
             }
             if let Some(pinned) = read(self.bucket, &self.key(Kind::Pinned, pin), decode::<Pinned>)?
             {
-                kept.extend(pinned.chunks.into_iter().map(|id| (Kind::Chunks, id)));
-                kept.extend(pinned.deltas.into_iter().map(|id| (Kind::Deltas, id)));
+                kept.chunks.extend(pinned.chunks);
+                kept.deltas.extend(pinned.deltas);
+                kept.saves.extend(pinned.saves);
             }
         }
         Ok(kept)

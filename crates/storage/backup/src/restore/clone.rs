@@ -8,26 +8,20 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
-use protocol::Record;
 use registry::{Client, CreateSeeded, EngineVersion, VolumeInfo};
-use types::{GroupId, Lsn, NodeId, PageKey, Span};
-use wire::{Change, Message, SegmentReport, SegmentSpec};
+use types::{Lsn, NodeId, PageKey};
+use wire::{Message, SegmentReport, SegmentSpec};
 
 use super::Report;
 use super::clone_point::ClonePoint;
 use super::seed::{Nodes, party};
 use super::target::{Filler, ask, check_name_is_free, finish};
 use crate::engine::Engine;
-use crate::source::{HOLD_KEYS, LiveCluster};
+use crate::source::LiveCluster;
 
 /// How long a failover of the source is waited out; the nodes pause for twice as long.
 const POINT_WITHIN: Duration = Duration::from_secs(15);
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// A clone's last record ends this far into a block of log positions. An engine's log may have page headers, within
-/// which it could not continue.
-const LOG_BLOCK: u64 = 64 << 10;
-const INTO_BLOCK: u64 = 512;
 
 /// A finished clone.
 #[derive(Debug)]
@@ -123,7 +117,9 @@ fn create(
     let epoch = nodes.seed(&volume, &request, report).and_then(|unseeded| {
         missing = unseeded.into_keys().collect();
         report("opening the clone", 0, 1)?;
-        detach(Filler::open(control, &volume, point.at)?, &point, engine, settings, keeps_holds)
+        let mut filler = Filler::open(control, &volume, point.at)?;
+        point.tail.iter().try_for_each(|record| filler.write(record.clone(), point.watermark))?;
+        filler.detach((engine, settings), point.watermark, keeps_holds)
     });
     Ok(Cloned { volume: finish(control, &volume, epoch)?, end, missing })
 }
@@ -150,32 +146,4 @@ fn find_point(
         }
         std::thread::sleep(RETRY_EVERY);
     }
-}
-
-/// Writes the tail, and then one record that makes the clone like a restored volume: no log holds, and changed settings.
-fn detach(
-    mut filler: Filler,
-    point: &ClonePoint,
-    engine: Engine,
-    settings: &[PageKey],
-    keeps_holds: bool,
-) -> anyhow::Result<u64> {
-    for record in &point.tail {
-        filler.write(record.clone(), point.watermark)?;
-    }
-    filler.commit()?;
-    let pages = filler.session.read_pages(GroupId(0), settings)?;
-    let put = |(key, page): (&PageKey, Option<Bytes>)| {
-        Change::Put(*key, (engine.restored_page)(key, page.unwrap_or_default()))
-    };
-    let mut changes: Vec<Change> = settings.iter().zip(pages).map(put).collect();
-    if !keeps_holds {
-        changes.push(Change::Delete { from: HOLD_KEYS.start, to: HOLD_KEYS.end });
-    }
-    let last = point.tail.last().map_or(point.at, |record| record.span);
-    let end = Lsn(last.end.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK);
-    let (span, parts) =
-        (Span { start: last.end.aligned(), end }, vec![(GroupId(0), changes, Bytes::new())]);
-    filler.write(Record { span, prev: last.start, parts }, point.watermark)?;
-    filler.close(end)
 }

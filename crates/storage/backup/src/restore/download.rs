@@ -1,13 +1,15 @@
 //! How a storage node reads the pages of a lazily restored volume, and keeps their objects pinned meanwhile.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use registry::text;
 use segstore::ImageSource;
+use segstore::saved::{SavedPages, Seed};
 use serde::{Deserialize, Serialize};
 use telemetry::jobs::BACKUP;
 use types::{PageKey, VolumeId};
@@ -15,16 +17,21 @@ use types::{PageKey, VolumeId};
 use crate::bucket::{Bucket, Store, lock};
 use crate::engine::Engine;
 use crate::format::chunk::Chunk;
-use crate::format::id::{Id, Kind};
+use crate::format::id::{Id, Kind, hex_key};
+use crate::format::log_table::Point;
+use crate::format::save::FileParts;
 use crate::layers::objects::Objects;
 use crate::layers::piece::{Piece, Tables};
+use crate::layers::saves::pages_of;
 use crate::pins::Pin;
 use crate::time::Time;
 
 /// Between two renewals of a pin by one node.
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
+/// Saves whose files' indexes stay in memory while a node builds pages from them.
+const OPEN_SAVES_MAX: usize = 4;
 
-/// Where the pages of a key range are. Storage nodes keep it in their stubs, as JSON.
+/// Where the pages of a key range or a page file are. Storage nodes keep it in their stubs and manifests, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ChunkAddress {
     pub(super) url: String,
@@ -48,6 +55,60 @@ pub(super) enum Source {
         lease: Id,
         piece: Piece,
     },
+    /// Some keys of a save, from which the node builds pages.
+    Range {
+        #[serde(with = "text")]
+        volume: VolumeId,
+        lease: Id,
+        range: SavedRange,
+    },
+    /// A whole segment, which takes a save's files as they are.
+    Segment {
+        #[serde(with = "text")]
+        volume: VolumeId,
+        lease: Id,
+        segment: SavedSegment,
+    },
+    /// One of those files.
+    File {
+        #[serde(with = "text")]
+        volume: VolumeId,
+        lease: Id,
+        group: u32,
+        file: FileParts,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedRange {
+    pub group: u32,
+    pub save: Id,
+    #[serde(with = "hex_key")]
+    pub from: PageKey,
+    #[serde(with = "hex_key")]
+    pub to: PageKey,
+    /// Otherwise the restore writes the changes to these pages as records (rule B26).
+    pub has_redo: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedSegment {
+    pub group: u32,
+    /// `None` if the log has all of the group.
+    pub save: Option<Id>,
+    /// Where the new volume will end.
+    pub end: Point,
+}
+
+impl SavedRange {
+    fn pages(
+        &self,
+        save: &SavedPages,
+        redo: Option<&dyn types::Engine>,
+    ) -> anyhow::Result<Vec<(PageKey, Bytes)>> {
+        ensure!(redo.is_some() || !self.has_redo, "these pages need the engine's redo");
+        pages_of(save, self.from..self.to, redo.filter(|_| self.has_redo))
+    }
 }
 
 impl ChunkAddress {
@@ -102,32 +163,121 @@ impl ChunkAddress {
                 objects.read(&pin.chunk(*number).key(pin.volume), Chunk::decode)?.pages
             }
             Source::Piece { piece, .. } => piece.pages(objects, tables, redo)?,
+            Source::Range { range, .. } => {
+                let save = objects.save(range.group, range.save)?;
+                objects.with_pages(&save, |save| range.pages(save, redo))?
+            }
+            Source::Segment { .. } | Source::File { .. } => bail!("it names files, not pages"),
         };
-        let restored = |(key, page)| (key, (engine.restored_page)(&key, page));
-        Ok(pages.into_iter().map(restored).collect())
+        Ok(restored(engine, pages))
+    }
+
+    /// What a segment is seeded with, if this names a whole one.
+    ///
+    /// # Errors
+    /// When the bucket fails, or the save is missing or corrupt.
+    #[doc(hidden)]
+    pub fn seed(&self, bucket: &dyn Bucket) -> anyhow::Result<Option<Seed>> {
+        let Source::Segment { volume, lease, segment: SavedSegment { group, save, end } } =
+            self.source
+        else {
+            return Ok(None);
+        };
+        let save = save.map(|id| Objects::new(bucket, volume).save(group, id)).transpose()?;
+        let address = |&(_, file): &(u128, FileParts)| {
+            let source = Source::File { volume, lease, group, file };
+            ChunkAddress { url: self.url.clone(), source }.encode()
+        };
+        let addresses = save.iter().flat_map(|save| &save.files).map(address).collect();
+        let manifest = save.map(|save| save.layers).unwrap_or_default();
+        Ok(Some(Seed { manifest, addresses, at: end.span(), watermark: end.watermark }))
+    }
+
+    /// Bytes of the file that this names.
+    ///
+    /// # Errors
+    /// When the bucket fails, or an object is missing or corrupt.
+    #[doc(hidden)]
+    pub fn read(&self, bucket: &dyn Bucket, range: Range<u64>) -> anyhow::Result<Bytes> {
+        let Source::File { volume, group, file, .. } = self.source else {
+            bail!("it names no file")
+        };
+        Objects::new(bucket, volume).read_file((group, file), range)
+    }
+
+    fn pin(&self) -> PinOf<'_> {
+        match &self.source {
+            Source::Chunk { pin, .. } => PinOf::Image(pin),
+            Source::Piece { volume, lease, .. }
+            | Source::Range { volume, lease, .. }
+            | Source::Segment { volume, lease, .. }
+            | Source::File { volume, lease, .. } => PinOf::Series(*volume, *lease),
+        }
     }
 
     fn volume(&self) -> VolumeId {
-        match &self.source {
-            Source::Chunk { pin, .. } => pin.volume,
-            Source::Piece { volume, .. } => *volume,
+        match self.pin() {
+            PinOf::Image(pin) => pin.volume,
+            PinOf::Series(volume, _) => volume,
         }
     }
 
     fn pin_key(&self) -> String {
-        match &self.source {
-            Source::Chunk { pin, .. } => pin.key(),
-            Source::Piece { volume, lease, .. } => Kind::Leases.key(*volume, *lease),
+        match self.pin() {
+            PinOf::Image(pin) => pin.key(),
+            PinOf::Series(volume, lease) => Kind::Leases.key(volume, lease),
         }
     }
 
     fn renew(&self, bucket: &dyn Bucket) -> anyhow::Result<()> {
-        match &self.source {
-            Source::Chunk { pin, .. } => pin.renew(bucket, Time::now()),
-            Source::Piece { volume, lease, .. } => {
-                Objects::new(bucket, *volume).renew(*lease, Time::now())
-            }
+        match self.pin() {
+            PinOf::Image(pin) => pin.renew(bucket, Time::now()),
+            PinOf::Series(volume, lease) => Objects::new(bucket, volume).renew(lease, Time::now()),
         }
+    }
+}
+
+/// What keeps an address's objects.
+enum PinOf<'a> {
+    Image(&'a Pin),
+    Series(VolumeId, Id),
+}
+
+fn restored(engine: Engine, pages: Vec<(PageKey, Bytes)>) -> Vec<(PageKey, Bytes)> {
+    pages.into_iter().map(|(key, page)| (key, (engine.restored_page)(&key, page))).collect()
+}
+
+/// The saves that were read lately, the last one last.
+#[derive(Default)]
+struct OpenSaves(Mutex<Vec<((VolumeId, Id), Arc<SavedPages>)>>);
+
+impl OpenSaves {
+    fn get(
+        &self,
+        (bucket, volume): (Arc<Store>, VolumeId),
+        range: &SavedRange,
+    ) -> anyhow::Result<Arc<SavedPages>> {
+        let name = (volume, range.save);
+        if let Some((_, open)) = lock(&self.0).iter().find(|(of, _)| *of == name) {
+            return Ok(Arc::clone(open));
+        }
+        let save = Objects::new(&*bucket, volume).save(range.group, range.save)?;
+        let layers = save.layers.clone();
+        let read =
+            move |file, range| Objects::new(&*bucket, volume).read_listed(&save, file, range);
+        let open = Arc::new(SavedPages::open(&layers, Arc::new(read))?);
+        let mut all = lock(&self.0);
+        if all.len() >= OPEN_SAVES_MAX {
+            all.remove(0);
+        }
+        all.push((name, Arc::clone(&open)));
+        Ok(open)
+    }
+}
+
+impl std::fmt::Debug for OpenSaves {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OpenSaves").field(&lock(&self.0).len()).finish()
     }
 }
 
@@ -141,6 +291,7 @@ pub struct Downloader {
     /// The address of the store, and the pin, that were checked last. A volume has one check for each segment.
     checked: Mutex<(String, String)>,
     tables: Tables,
+    saves: OpenSaves,
 }
 
 impl Downloader {
@@ -153,6 +304,7 @@ impl Downloader {
             renewed: Mutex::default(),
             checked: Mutex::default(),
             tables: Tables::default(),
+            saves: OpenSaves::default(),
         }
     }
 
@@ -161,13 +313,27 @@ impl Downloader {
         object: &[u8],
         redo: Option<&dyn types::Engine>,
     ) -> Result<Vec<(PageKey, Bytes)>, String> {
-        // A panic must not reach the store, which has called this.
-        let pages = BACKUP.attempt(|| {
+        self.attempt(object, |address, bucket| match &address.source {
+            Source::Range { volume, range, .. } => {
+                let save = self.saves.get((bucket, *volume), range)?;
+                Ok(restored(self.engine, range.pages(&save, redo)?))
+            }
+            _ => address.build(&*bucket, &self.tables, self.engine, redo),
+        })
+    }
+
+    /// Reads from an address, and keeps it pinned. A panic must not reach the store, which has called this.
+    fn attempt<T>(
+        &self,
+        object: &[u8],
+        read: impl FnOnce(&ChunkAddress, Arc<Store>) -> anyhow::Result<T>,
+    ) -> Result<T, String> {
+        let outcome = BACKUP.attempt(|| {
             let (address, bucket) = self.open(object)?;
             self.renew_if_due(&bucket, &address);
-            address.build(&*bucket, &self.tables, self.engine, redo)
+            read(&address, bucket)
         });
-        pages.map_err(|error| format!("{error:#}"))
+        outcome.map_err(|error| format!("{error:#}"))
     }
 
     fn open(&self, object: &[u8]) -> anyhow::Result<(ChunkAddress, Arc<Store>)> {
@@ -228,5 +394,13 @@ impl ImageSource for Downloader {
         redo: &dyn types::Engine,
     ) -> Result<Vec<(PageKey, Bytes)>, String> {
         self.pages(object, Some(redo))
+    }
+
+    fn seed(&self, object: &[u8]) -> Result<Option<Seed>, String> {
+        self.attempt(object, |address, bucket| address.seed(&*bucket))
+    }
+
+    fn read_range(&self, address: &[u8], range: Range<u64>) -> Result<Bytes, String> {
+        self.attempt(address, |address, bucket| address.read(&*bucket, range))
     }
 }

@@ -1,7 +1,7 @@
-//! The part of a plan that is particular to format 2: where the log ends, and the pieces at that position. It reads
-//! one manifest of each group and at most two log objects, however large the volume and however old its base.
+//! A plan in format 2 or 3: where its log ends, and what its pages come from. Finding that reads at most two log
+//! objects, however large the volume and however old its base.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use anyhow::Context as _;
@@ -9,72 +9,42 @@ use bytes::Bytes;
 use types::{GroupId, Lsn, PageKey, Span, VolumeId};
 
 use super::Report;
-use super::deltas::{Deltas, Parts};
+use super::pieces::Pieces;
 use super::plan::Target;
-use crate::bucket::{Bucket, in_parallel};
+use super::saved::SavedGroups;
+use crate::bucket::Bucket;
 use crate::engine::Engine;
-use crate::format::chunk::{Contents, Extent};
-use crate::format::id::{Id, Kind};
+use crate::format::chunk::Contents;
+use crate::format::id::Id;
 use crate::format::index::Image;
 use crate::format::log::LogObject;
 use crate::format::log_table::{LogRef, Point};
-use crate::format::manifest::{FileRef, Manifest};
 use crate::format::root::Root;
-use crate::format::series::{Group, Series};
+use crate::format::series::Series;
 use crate::layers::log::{LogKey, Which};
 use crate::layers::objects::Objects;
-use crate::layers::piece::{Piece, Tables, pieces};
 use crate::time::Time;
 
 /// Log that is downloaded at once.
 pub(super) const LOG_AHEAD_BYTES: u64 = 32 << 20;
-/// Pieces that an eager restore builds at once.
-const PIECES_AHEAD: usize = 8;
-/// A lazy restore looks for missing objects in so many listings of each folder, each of one request.
-const LISTINGS_MAX: usize = 4;
-const LISTED_AT_ONCE: usize = 1000;
-/// The most memory for putting changes into the log's order. A small volume takes a quarter of its size.
-const SORT_BYTES_MAX: u64 = 256 << 20;
+
+/// What a plan's pages come from.
+#[derive(Debug)]
+pub(super) enum Base {
+    Pieces(Pieces),
+    Saves(SavedGroups),
+}
 
 /// See the module's description.
 #[derive(Debug)]
 pub(super) struct Layered {
-    volume: VolumeId,
+    pub volume: VolumeId,
     /// The index that it was made from.
     index: Id,
-    /// Each group's pieces; none if it has no pages yet.
-    groups: Vec<Vec<Piece>>,
-    /// Their delta files, by lowest position.
-    files: Vec<(GroupId, FileRef)>,
-    /// The log from where the pieces end.
+    pub base: Base,
+    /// The log that the base lacks, and where the plan ends.
     log: Vec<LogKey>,
-}
-
-/// One group's share of a plan.
-struct Share {
-    pieces: Vec<Piece>,
-    files: Vec<FileRef>,
-    /// About how many bytes its pages have, and how many its chunks have as stored.
-    bytes: u64,
-    stored: u64,
-}
-
-impl Share {
-    /// `None` if the manifest's chunks do not cover every key.
-    fn new(manifest: Manifest, position: Lsn, upto: Lsn) -> Option<Share> {
-        let (mut pieces, bytes) = pieces(&manifest, position, upto)?;
-        let needed: BTreeSet<(Kind, Id)> = pieces.iter().flat_map(Piece::objects).collect();
-        if needed.is_empty() {
-            pieces.clear();
-        }
-        let chunks = manifest.chunks.iter();
-        let chunks =
-            chunks.filter(|chunk| chunk.id.is_some_and(|id| needed.contains(&(Kind::Chunks, id))));
-        let stored = chunks.map(|chunk| chunk.stored).fold(0, u64::saturating_add);
-        let files = manifest.runs.into_iter().flat_map(|run| run.files);
-        let files = files.filter(|file| needed.contains(&(Kind::Deltas, file.address.0))).collect();
-        Some(Share { pieces, files, bytes, stored })
-    }
+    pub end: Point,
 }
 
 /// Where a restore to `target` ends, and the time of its last commit if that is known (rule B6).
@@ -90,7 +60,7 @@ pub(super) fn find_end(
     }
     let first = series.first.context("the series has expired")?;
     let numbers = first.next_log..series.last.next_log;
-    let read = |log: &LogRef| objects.read(&objects.log_key(log), LogObject::decode);
+    let read = |log: &LogRef| objects.log_object(log);
     let at = |log: &LogRef, span: Span| Point { record: span.start, end: span.end, ..log.point };
     let commits = |object: &LogObject| -> Vec<(Span, Time)> {
         let timed = |record: &protocol::Record| {
@@ -130,149 +100,94 @@ pub(super) fn find_end(
 }
 
 impl Layered {
-    /// The restore that ends at `end`. Changes `image` to say where its pieces end and its log begins.
+    /// The restore that ends at `end`. Changes `image` to say where its log begins.
     pub fn new(
         objects: Objects<'_>,
         (root, series): (&Root, &Series),
         end: Point,
         image: &mut Image,
     ) -> anyhow::Result<Layered> {
-        let start = if end.end <= series.cut.end { end } else { series.cut };
-        let of_group = |group: &Group| {
-            let era = group.eras.iter().find(|era| era.has(end.end));
-            let lacks =
-                || format!("the index in {} does not cover LSN {}", objects.bucket, end.end);
-            anyhow::ensure!(era.is_some() || group.eras.is_empty(), lacks());
-            let mut manifest = objects.manifest(era)?;
-            manifest.runs.extend(group.fresh.iter().cloned());
-            Share::new(manifest, end.end, start.end).with_context(lacks)
+        let up_to_end = |start: Point| if end.end <= start.end { end } else { start };
+        let (start, base) = match &series.saves {
+            Some(table) => {
+                let saves = objects.saves_at(table, end.end)?;
+                let lacks =
+                    || format!("the index in {} does not cover LSN {}", objects.bucket, end.end);
+                let has_base =
+                    (0..table.base_groups).all(|group| saves.groups.contains_key(&group));
+                let replay = saves.replay().filter(|_| has_base).with_context(lacks)?;
+                (up_to_end(replay), Base::Saves(SavedGroups::new(saves, end.groups)))
+            }
+            None => {
+                let (start, groups) = (up_to_end(series.cut), series.groups.iter());
+                let groups = groups.take(end.groups as usize).collect();
+                (start, Base::Pieces(Pieces::new(objects, groups, (end.end, start.end))?))
+            }
         };
-        let groups = series.groups.iter().take(end.groups as usize).collect();
-        let shares = objects.each(groups, of_group)?;
         let log = objects.log_keys(root, start.next_log..end.next_log)?;
         let log_bytes = log.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
-        let read_points = shares.iter().flat_map(|share| &share.pieces).map(|piece| piece.after);
+        let (page_bytes, stored) = match &base {
+            Base::Pieces(pieces) => (pieces.bytes, pieces.stored),
+            Base::Saves(saves) => saves.bytes(),
+        };
+        let layered = Layered { volume: objects.volume, index: root.id(), base, log, end };
+        let extents = layered.contents(false).0.into_iter();
         *image = Image {
             log: start.next_log..end.next_log,
             groups: end.groups,
             start_record: start.record,
             start: start.end,
-            consistent: read_points.fold(start.end, Lsn::max),
+            consistent: extents.map(|extent| extent.read_point).fold(start.end, Lsn::max),
             end_record: end.record,
             end: end.end,
             watermark: start.watermark,
-            page_bytes: shares.iter().map(|share| share.bytes).fold(0, u64::saturating_add),
+            page_bytes,
             log_bytes,
             // Not the whole series: a restore is refused if this much does not fit on the nodes.
-            stored_bytes: shares
-                .iter()
-                .map(|share| share.stored)
-                .fold(log_bytes, u64::saturating_add),
+            stored_bytes: stored.saturating_add(log_bytes),
             ..image.clone()
         };
-        let (mut groups, mut files) = (Vec::new(), Vec::new());
-        for (group, share) in (0..).map(GroupId).zip(shares) {
-            files.extend(share.files.into_iter().map(|file| (group, file)));
-            groups.push(share.pieces);
-        }
-        files.sort_by_key(|(_, file)| file.bounds.low);
-        Ok(Layered { volume: objects.volume, index: root.id(), groups, files, log })
+        Ok(layered)
     }
 
-    /// A group's pieces. Without redo they are only chunks, and [`Layered::deltas`] has the rest (rule B26).
-    pub fn pieces(&self, group: GroupId, has_redo: bool) -> impl Iterator<Item = Piece> {
-        self.groups.get(group.0 as usize).into_iter().flatten().map(move |piece| {
-            if has_redo {
-                piece.clone()
-            } else {
-                Piece { upto: piece.after, files: Vec::new(), ..*piece }
-            }
+    /// The base as the chunks of an image. The log is replayed only where it is newer than those (rule B10).
+    pub fn contents(&self, has_redo: bool) -> Contents {
+        Contents(match &self.base {
+            Base::Pieces(pieces) => pieces.extents(has_redo),
+            Base::Saves(saves) => saves.extents(),
         })
     }
 
-    fn all_pieces(&self, has_redo: bool) -> impl Iterator<Item = (GroupId, Piece)> {
-        let groups = (0..).take(self.groups.len()).map(GroupId);
-        groups.flat_map(move |group| self.pieces(group, has_redo).map(move |piece| (group, piece)))
-    }
-
-    fn needed(&self) -> BTreeSet<(Kind, Id)> {
-        self.groups.iter().flatten().flat_map(Piece::objects).collect()
-    }
-
-    /// The pieces as the chunks of an image. The log is replayed only where it is newer than those (rule B10).
-    pub fn contents(&self, has_redo: bool) -> Contents {
-        let extent = |(group, piece): (GroupId, Piece)| Extent {
-            group,
-            from: piece.from,
-            to: piece.to,
-            read_point: piece.after.max(piece.upto),
-        };
-        Contents(self.all_pieces(has_redo).map(extent).collect())
-    }
-
-    /// Pins its chunks and delta files.
+    /// Pins the base.
     pub fn pin(&self, bucket: &dyn Bucket, now: Time) -> anyhow::Result<Id> {
-        Objects::new(bucket, self.volume).pin(self.index, &self.needed(), now)
-    }
-
-    /// Fails if one of them is missing. In a large backup only the oldest of them are looked for.
-    pub fn check_present(&self, bucket: &dyn Bucket) -> anyhow::Result<()> {
-        let (objects, needed) = (Objects::new(bucket, self.volume), self.needed());
-        let check = |kind: Kind| {
-            let own = needed.iter().filter(|(of, _)| *of == kind);
-            let mut waiting = own.map(|(_, id)| *id).peekable();
-            for _ in 0..LISTINGS_MAX {
-                let Some(mut before) = waiting.peek().map(Id::to_string) else { break };
-                before.pop();
-                let entries = bucket.list_after(&kind.of(self.volume), &before, LISTED_AT_ONCE)?;
-                let found: BTreeSet<Id> =
-                    entries.iter().filter_map(|entry| Id::parse(entry)).collect();
-                let is_listed =
-                    |id: &Id| entries.len() < LISTED_AT_ONCE || Some(id) <= found.last();
-                while let Some(id) = waiting.next_if(is_listed) {
-                    if !found.contains(&id) {
-                        return Err(objects.missing(&objects.key(kind, id)));
-                    }
-                }
-            }
-            Ok(())
+        let needed = match &self.base {
+            Base::Pieces(pieces) => pieces.needed(),
+            Base::Saves(saves) => saves.needed(),
         };
-        objects.each(vec![Kind::Chunks, Kind::Deltas], check).map(drop)
+        Objects::new(bucket, self.volume).pin(self.index, &needed, now)
     }
 
-    /// Hands `take` the pages of each piece, in order.
+    /// Fails if an object of the base is missing. In a large backup only some of them are looked for.
+    pub fn check_present(&self, bucket: &dyn Bucket) -> anyhow::Result<()> {
+        let objects = Objects::new(bucket, self.volume);
+        match &self.base {
+            Base::Pieces(pieces) => pieces.check_present(objects),
+            Base::Saves(saves) => saves.check_present(objects),
+        }
+    }
+
+    /// Hands `take` the pages of the base, a range at a time and in order.
     pub fn pages(
         &self,
         (bucket, redo): (&dyn Bucket, Option<&dyn types::Engine>),
         report: Report<'_>,
-        mut take: impl FnMut(GroupId, Vec<(PageKey, Bytes)>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let (objects, tables) = (Objects::new(bucket, self.volume), Tables::default());
-        let all: Vec<_> = self.all_pieces(redo.is_some()).collect();
-        for (done, batch) in (0..).step_by(PIECES_AHEAD).zip(all.chunks(PIECES_AHEAD)) {
-            report("restoring pages", done, all.len() as u64)?;
-            let build = |(group, piece): &(GroupId, Piece)| {
-                Ok((*group, piece.pages(objects, &tables, redo)?))
-            };
-            for (group, pages) in in_parallel(bucket.concurrency(), batch.iter().collect(), build)?
-            {
-                take(group, pages)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Hands `take` the records that bring the chunks up to the start of the plan's `image`.
-    pub fn deltas(
-        &self,
-        (bucket, image): (&dyn Bucket, &Image),
-        report: Report<'_>,
-        take: impl FnMut(Span, Parts) -> anyhow::Result<()>,
+        take: impl FnMut(GroupId, Vec<(PageKey, Bytes)>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let objects = Objects::new(bucket, self.volume);
-        let deltas =
-            Deltas { objects, groups: &self.groups, files: &self.files, upto: image.start };
-        deltas.records((image.page_bytes / 4).min(SORT_BYTES_MAX), report, take)
+        match &self.base {
+            Base::Pieces(pieces) => pieces.pages((objects, redo), report, take),
+            Base::Saves(saves) => saves.pages((objects, redo), report, take),
+        }
     }
 
     /// Downloads the first log objects, which are all unless the archiver was behind.

@@ -1,7 +1,11 @@
-//! Lazy restore: each segment starts with the list of its pieces, and only the log after those is written. The
-//! nodes fetch a piece when a read needs it, and all of them in the background ([`super::download`]).
+//! Lazy restore: each segment starts with the addresses of its pages, and only the log after those is written. The
+//! nodes fetch what a read needs, and everything in the background ([`super::download`]).
+//!
+//! From format 3 they get the page files themselves (`bucket_clone`). Otherwise they get a list of *pieces*, from which
+//! they build files of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 
@@ -13,8 +17,9 @@ use types::{GroupId, NodeId, PageKey, VolumeId};
 use wire::{Message, SegmentSpec};
 
 use super::Report;
-use super::download::{ChunkAddress, Source};
-use super::layered::Layered;
+use super::bucket_clone::BucketClone;
+use super::download::{ChunkAddress, SavedRange, Source};
+use super::layered::{Base, Layered};
 use super::objects::Objects;
 use super::plan::Plan;
 use super::replay::replay_log;
@@ -51,7 +56,14 @@ pub struct PinnedImage {
 #[derive(Debug)]
 enum Held {
     Image(Pin),
-    Pieces { volume: VolumeId, lease: Id, layered: Arc<Layered>, has_redo: bool },
+    Pieces {
+        volume: VolumeId,
+        lease: Id,
+        layered: Arc<Layered>,
+        has_redo: bool,
+        /// The pieces of each save.
+        ranges: BTreeMap<GroupId, (Id, Vec<Range<PageKey>>)>,
+    },
 }
 
 impl PinnedImage {
@@ -60,12 +72,13 @@ impl PinnedImage {
     /// # Errors
     /// When the bucket cannot be written ([`NotLazy`]), or an object is missing.
     pub fn new(bucket: &dyn Bucket, plan: &Plan, now: Time) -> anyhow::Result<PinnedImage> {
-        let image = PinnedImage::pin(bucket, plan, now)?;
-        image.check_pieces(bucket).inspect_err(|_| image.release(bucket))?;
+        let mut image = PinnedImage::pin(bucket, plan, now)?;
+        let checked = image.check_pieces(bucket).and_then(|()| image.split_saves(bucket));
+        checked.inspect_err(|_| image.release(bucket))?;
         Ok(image)
     }
 
-    /// The same, but without [`PinnedImage::check_pieces`].
+    /// The same, but without [`PinnedImage::check_pieces`] and [`PinnedImage::split_saves`].
     fn pin(bucket: &dyn Bucket, plan: &Plan, now: Time) -> anyhow::Result<PinnedImage> {
         let (index, image) = (&plan.index, &plan.image);
         ensure!(IMAGE_RECORD.end <= image.start_record, NotLazy);
@@ -73,7 +86,7 @@ impl PinnedImage {
             let lease = layered.pin(bucket, now).context(NotLazy)?;
             let (volume, has_redo) = (index.volume, plan.has_redo());
             let contents = layered.contents(has_redo);
-            let held = Held::Pieces { volume, lease, layered, has_redo };
+            let held = Held::Pieces { volume, lease, layered, has_redo, ranges: BTreeMap::new() };
             return Ok(PinnedImage { url: bucket.to_string(), held, contents });
         }
         let pin = Pin::take(bucket, index.volume, image, now).context(NotLazy)?;
@@ -93,6 +106,22 @@ impl PinnedImage {
         }
     }
 
+    fn split_saves(&mut self, bucket: &dyn Bucket) -> anyhow::Result<()> {
+        if let Held::Pieces { volume, layered, ranges, .. } = &mut self.held
+            && let Base::Saves(saves) = &layered.base
+        {
+            *ranges = saves.ranges(layers::objects::Objects::new(bucket, *volume))?;
+        }
+        Ok(())
+    }
+
+    /// The restore as a clone, if the nodes can take its files as they are.
+    #[doc(hidden)]
+    pub fn as_clone<'a>(&self, bucket: &'a dyn Bucket, plan: &'a Plan) -> Option<BucketClone<'a>> {
+        let Held::Pieces { lease, .. } = self.held else { return None };
+        BucketClone::new(bucket, plan, lease)
+    }
+
     /// Ends the pin of a restore that has failed. An image's pin is shared with other restores.
     fn release(&self, bucket: &dyn Bucket) {
         if let Held::Pieces { volume, lease, .. } = self.held {
@@ -102,8 +131,7 @@ impl PinnedImage {
 
     /// The first key of each piece that is prefetched.
     fn first_keys(&self) -> Vec<PageKey> {
-        let own = self.contents.0.iter().take_while(|extent| extent.group == GroupId(0));
-        let mut keys: Vec<PageKey> = own.map(|extent| extent.from).collect();
+        let mut keys: Vec<PageKey> = self.objects(GroupId(0)).iter().map(|(key, _)| *key).collect();
         if keys.len() > PREFETCHED_FIRST + PREFETCHED_LAST {
             keys.drain(PREFETCHED_FIRST..keys.len() - PREFETCHED_LAST);
         }
@@ -121,10 +149,18 @@ impl PinnedImage {
                 let source = |number| Source::Chunk { pin: pin.clone(), number };
                 own.map(|(extent, number)| (extent.from, address(source(number)))).collect()
             }
-            &Held::Pieces { volume, lease, ref layered, has_redo } => {
-                let own = layered.pieces(group, has_redo);
-                let source = |piece| Source::Piece { volume, lease, piece };
-                own.map(|piece| (piece.from, address(source(piece)))).collect()
+            &Held::Pieces { volume, lease, ref layered, has_redo, ref ranges } => {
+                if let Base::Pieces(pieces) = &layered.base {
+                    let source = |piece| Source::Piece { volume, lease, piece };
+                    let own = pieces.of(group, has_redo);
+                    return own.map(|piece| (piece.from, address(source(piece)))).collect();
+                }
+                let Some((save, ranges)) = ranges.get(&group) else { return Vec::new() };
+                let piece = |&Range { start: from, end: to }: &Range<PageKey>| {
+                    let range = SavedRange { group: group.0, save: *save, from, to, has_redo };
+                    (from, address(Source::Range { volume, lease, range }))
+                };
+                ranges.iter().map(piece).collect()
             }
         }
     }
@@ -163,7 +199,11 @@ pub fn restore_and_list_lacking(
     report: Report<'_>,
 ) -> anyhow::Result<(VolumeInfo, BTreeMap<NodeId, String>)> {
     check_name_is_free(control, name)?;
-    let image = PinnedImage::pin(bucket, plan, Time::now())?;
+    let mut image = PinnedImage::pin(bucket, plan, Time::now())?;
+    let clone = image.as_clone(bucket, plan);
+    if clone.is_none() {
+        image.split_saves(bucket).inspect_err(|_| image.release(bucket))?;
+    }
     let request = CreateSeeded {
         name: name.to_owned(),
         source: None,
@@ -178,10 +218,19 @@ pub fn restore_and_list_lacking(
     let mut fill = || {
         let nodes = Nodes::connect(&volume, &Message::ListSegments, report)?;
         nodes.check_quorum(&volume)?;
+        if let Some(clone) = &clone {
+            let request =
+                |spec: SegmentSpec| Message::SeedImage { objects: clone.seed(spec.group()), spec };
+            lacking = nodes.seed(&volume, &request, report).context(NotLazy)?;
+            let first = (&*clone.first_keys(), plan.end);
+            read_first_pages(&volume, first, &mut lacking, report).context(NotLazy)?;
+            return clone.complete((control, &volume), engine, report);
+        }
         let request =
             |spec: SegmentSpec| Message::SeedImage { objects: image.objects(spec.group()), spec };
         lacking = nodes.seed(&volume, &request, report).context(NotLazy)?;
-        read_first_pages(&volume, &image.first_keys(), &mut lacking, report).context(NotLazy)?;
+        let first = (&*image.first_keys(), IMAGE_RECORD.end);
+        read_first_pages(&volume, first, &mut lacking, report).context(NotLazy)?;
         let mut filler = Filler::open(control, &volume, IMAGE_RECORD)?;
         let write = &mut |record, watermark| filler.write(record, watermark);
         replay_log(bucket, plan, engine, (&image.contents, IMAGE_RECORD), report, write)?;

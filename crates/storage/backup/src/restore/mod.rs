@@ -1,10 +1,13 @@
 //! Makes a new volume from a backup, or from a live volume.
 //!
-//! Reading order: [`plan`] (where the log ends), `layered` and `objects` (reading formats 2 and 1), `deltas` and [`replay`] (the
-//! records of the new volume), [`target`] (writing them), [`drill`] and `audit` (`backup verify`); then, for volumes whose segments are
-//! seeded: [`seed`] (asking the nodes), [`lazy`] and [`download`] (lazy restore), [`clone_point`] and [`mod@clone`].
+//! Reading order: [`plan`] (where the log ends); `layered` with `saved` and `pieces` (reading formats 3 and 2), `objects`
+//! (format 1); `window`, `deltas` and [`replay`] (the records of the new volume), [`target`] (writing them), [`drill`]
+//! and `audit` (`backup verify`); then, for volumes whose segments are seeded: [`seed`] (asking the nodes), [`lazy`],
+//! `bucket_clone` and [`download`] (lazy restore), [`clone_point`] and [`mod@clone`].
 
 mod audit;
+#[doc(hidden)]
+pub mod bucket_clone;
 pub mod clone;
 pub mod clone_point;
 mod deltas;
@@ -13,10 +16,13 @@ pub mod drill;
 mod layered;
 pub mod lazy;
 mod objects;
+mod pieces;
 pub mod plan;
 pub mod replay;
+mod saved;
 pub mod seed;
 pub mod target;
+mod window;
 
 /// How far a long operation is: its phase, and how many of how many objects or groups it has read. An error stops it.
 pub type Report<'a> = &'a mut dyn FnMut(&'static str, u64, u64) -> anyhow::Result<()>;

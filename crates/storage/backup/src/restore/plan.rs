@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use types::Lsn;
+use types::{Lsn, PageKey};
 
 use super::Report;
 use super::layered::{Layered, find_end};
@@ -56,13 +56,15 @@ pub struct Plan {
     pub last_commit: Option<Time>,
     /// The number of groups that the new volume needs.
     pub groups: u32,
-    /// Its pieces and log, if the image stands for a series of format 2.
+    /// Its base and log, if the image stands for a series of format 2 or 3.
     pub(super) layered: Option<Arc<Layered>>,
     pub(super) redo: Redo,
+    /// The pages of group 0 that [`Engine::restored_page`] changes, if the caller has said so.
+    pub(super) settings: Option<Vec<PageKey>>,
 }
 
 impl Plan {
-    /// Finds the target in the log (rule B6). A backup in format 2 is read as it is now, even if `index` is older.
+    /// Finds the target in the log (rule B6). A backup in format 2 or 3 is read as it is now, even if `index` is older.
     ///
     /// # Errors
     /// When the target is not restorable, or an object that leads to it is missing or corrupt.
@@ -109,7 +111,16 @@ impl Plan {
         let is_whole = end >= image.consistent
             && (end == image.end || matches!(target, Target::Time(_) | Target::Lsn(_)));
         ensure!(is_whole, "the log of {bucket} ends at {end}, before where its index says");
-        Ok(Plan { index, image, end, last_commit, groups, layered: None, redo: Redo::default() })
+        Ok(Plan {
+            index,
+            image,
+            end,
+            last_commit,
+            groups,
+            layered: None,
+            redo: Redo::default(),
+            settings: None,
+        })
     }
 
     fn layered(
@@ -140,14 +151,31 @@ impl Plan {
         let (end, last_commit) = find_end(objects, (&root, series), target, engine)?;
         let layered = Some(Arc::new(Layered::new(objects, (&root, series), end, &mut image)?));
         let (end, groups) = (end.end, end.groups);
-        Ok(Plan { index, image, end, last_commit, groups, layered, redo: Redo::default() })
+        Ok(Plan {
+            index,
+            image,
+            end,
+            last_commit,
+            groups,
+            layered,
+            redo: Redo::default(),
+            settings: None,
+        })
     }
 
-    /// The same, with the engine that applies records to pages. A restore from format 2 is then faster, because the
-    /// changes above its chunks are not written as records.
+    /// The same, with the engine that applies records to pages. An eager restore is then faster, because it writes
+    /// whole pages instead of the changes to them.
     #[must_use]
     pub fn with_redo(self, redo: Arc<dyn types::Engine>) -> Plan {
         Plan { redo: Redo(Some(redo)), ..self }
+    }
+
+    /// The same, with the pages of group 0 that [`Engine::restored_page`] changes. A lazy restore from format 3 can
+    /// then give the nodes the backup's page files as they are.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_settings(self, pages: Vec<PageKey>) -> Plan {
+        Plan { settings: Some(pages), ..self }
     }
 
     pub(super) fn has_redo(&self) -> bool {

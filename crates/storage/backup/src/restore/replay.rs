@@ -12,17 +12,22 @@ use types::{GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
 use super::Report;
+use super::layered::Base;
 use super::objects::Objects;
 use super::plan::Plan;
+use super::window::Parts;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::format::chunk::{Contents, Extent};
 use crate::format::log::LogObject;
+use crate::layers;
 
 /// Log positions that a chunk's record takes.
 const STEP: u64 = 8;
 /// Bytes of pages after which the next record begins.
 const RECORD_BYTES: usize = 5 << 20;
+/// The most memory for putting changes into the log's order. A small volume takes a quarter of its size.
+const SORT_BYTES_MAX: u64 = 256 << 20;
 
 /// Each chunk's first key and read point, by its group and the first key past it.
 #[derive(Debug)]
@@ -153,13 +158,26 @@ fn write_log(
 ) -> anyhow::Result<()> {
     let (image, chunks) = (&plan.image, Chunks::of(contents));
     let objects = Objects { bucket, index: &plan.index, image };
-    if let Some(layered) = plan.layered.as_ref().filter(|_| !plan.has_redo()) {
-        layered.deltas((bucket, image), &mut *report, |span, mut parts| {
-            ensure!(last.end <= span.start, "the image does not fit below LSN {}", span.start);
-            parts.iter_mut().for_each(|(_, changes, _)| restore_pages(engine, changes));
-            let prev = std::mem::replace(&mut last, span).start;
-            write(Record { span, prev, parts }, image.watermark)
-        })?;
+    let mut write_early = |span: Span, mut parts: Parts| {
+        ensure!(last.end <= span.start, "the image does not fit below LSN {}", span.start);
+        parts.iter_mut().for_each(|(_, changes, _)| restore_pages(engine, changes));
+        let prev = std::mem::replace(&mut last, span).start;
+        write(Record { span, prev, parts }, image.watermark)
+    };
+    let stored = layers::objects::Objects::new(bucket, plan.index.volume);
+    let (memory_bytes, mut unapplied) = ((image.page_bytes / 4).min(SORT_BYTES_MAX), None);
+    match plan.layered.as_ref().filter(|_| !plan.has_redo()).map(|layered| &layered.base) {
+        Some(Base::Pieces(pieces)) => {
+            pieces.deltas((stored, image.start), (memory_bytes, &mut *report), write_early)?;
+        }
+        Some(Base::Saves(saves)) => {
+            let unapplied = unapplied.insert(saves.unapplied(stored, memory_bytes));
+            while let Some((span, parts)) = unapplied.next(image.start)? {
+                report("restoring changes", span.end.0, image.start.0)?;
+                write_early(span, parts)?;
+            }
+        }
+        None => {}
     }
     // An empty record stands for the last one before the log, to which the next one links.
     let span = Span { start: image.start_record, end: image.start };
@@ -175,9 +193,14 @@ fn write_log(
     let take = |object: LogObject| {
         for mut record in object.records {
             let end = record.span.end;
+            let found = unapplied.as_mut().map(|unapplied| unapplied.next(end)).transpose()?;
+            let mut found = found.flatten().map(|(_, parts)| parts).unwrap_or_default();
             for (group, changes, _) in &mut record.parts {
                 if end <= image.consistent {
                     *changes = chunks.missing(*group, end, std::mem::take(changes));
+                }
+                if let Some((_, own, _)) = found.iter_mut().find(|(of, ..)| of == group) {
+                    changes.append(own);
                 }
                 restore_pages(engine, changes);
             }

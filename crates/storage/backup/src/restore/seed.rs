@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail, ensure};
 use link::{Client, LinkError, Party};
 use registry::{FileUse, GroupInfo, Member, VolumeInfo, WithEngine};
-use segstore::image::IMAGE_RECORD;
 use types::{GroupId, Holder, Lsn, MembershipEpoch, NodeId, PageKey, SegmentId};
 use wire::{Message, PageAnswer, Peer, SegmentSpec, Speaker};
 
@@ -161,17 +160,17 @@ impl Nodes {
     }
 }
 
-/// Has the members of group 0, which was just seeded, fetch the pieces with these keys, and waits for the first piece.
+/// Has the members of group 0, which was just seeded, fetch the pages with these keys, and waits for the first.
 /// Adds those that refuse to `lacking`, and fails unless a write quorum has served it (rule B27).
 pub(super) fn read_first_pages(
     volume: &VolumeInfo,
-    keys: &[PageKey],
+    (keys, read_point): (&[PageKey], Lsn),
     lacking: &mut BTreeMap<NodeId, String>,
     report: Report<'_>,
 ) -> anyhow::Result<()> {
     let Some(group) = volume.groups.first().filter(|_| !keys.is_empty()) else { return Ok(()) };
     let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
-    let (read_point, complete_to) = (IMAGE_RECORD.end, Lsn::ZERO);
+    let complete_to = Lsn::ZERO;
     let read =
         |key: &PageKey| Message::ReadPages { segment, read_point, complete_to, keys: vec![*key] };
     let task = |member: &Member| {

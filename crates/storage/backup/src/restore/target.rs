@@ -4,13 +4,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use protocol::Record;
 use registry::{
     AddGroup, Client, CreateVolume, DeleteVolume, FinishRestore, ProblemCode, RESTORE_WRITER,
     RESTORING_SUFFIX, VolumeInfo, WithEngine,
 };
-use types::{Lsn, Span};
+use types::{GroupId, Lsn, PageKey, Span};
 use volume::{Session, patiently};
+use wire::Change;
 
 use super::Report;
 use super::plan::Plan;
@@ -18,12 +20,17 @@ use super::replay::replay;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
 use crate::layers::objects::Objects;
+use crate::source::HOLD_KEYS;
 use crate::time::Time;
 
 /// Longest wait for the control plane or a write quorum.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that are written before waiting for them to be durable.
 const WINDOW_BYTES: usize = 8 << 20;
+/// A clone's last record ends this far into a block of log positions. An engine's log may have page headers, within
+/// which it could not continue.
+const LOG_BLOCK: u64 = 64 << 10;
+const INTO_BLOCK: u64 = 512;
 
 pub(super) fn ask<T>(
     what: &str,
@@ -59,7 +66,7 @@ pub fn restore(
     report: Report<'_>,
 ) -> anyhow::Result<VolumeInfo> {
     let volume = create(control, plan, name)?;
-    // Compaction replaces objects all the time. With a bucket that it may only read, it relies on the grace period.
+    // Saves replace objects all the time. With a bucket that it may only read, it relies on the grace period.
     let pin = plan.layered.as_ref().and_then(|layered| layered.pin(bucket, Time::now()).ok());
     let filled = fill(bucket, plan, engine, control, &volume, report);
     if let Some(Err(error)) = pin.map(|pin| Objects::new(bucket, plan.index.volume).release(pin)) {
@@ -129,7 +136,7 @@ pub(super) fn fill(
 
 /// The writer of an unfinished volume.
 pub(super) struct Filler {
-    pub session: Session,
+    session: Session,
     pending_bytes: usize,
 }
 
@@ -138,6 +145,17 @@ impl Filler {
     pub fn open(control: &Client, volume: &VolumeInfo, last: Span) -> anyhow::Result<Filler> {
         let mut session = Session::open(control, volume, RESTORE_WRITER, TIMEOUT)?;
         ensure!(session.log().vdl() == last, "another restore is writing this volume");
+        Ok(Filler { session, pending_bytes: 0 })
+    }
+
+    /// Opens a volume that was seeded as ending with `last`, to write the records after `from` that it still lacks.
+    pub fn open_to_complete(
+        control: &Client,
+        volume: &VolumeInfo,
+        (from, last): (Span, Span),
+    ) -> anyhow::Result<Filler> {
+        let session =
+            Session::open_to_complete(control, volume, RESTORE_WRITER, TIMEOUT, (from, last))?;
         Ok(Filler { session, pending_bytes: 0 })
     }
 
@@ -154,6 +172,31 @@ impl Filler {
     pub fn commit(&mut self) -> anyhow::Result<Lsn> {
         self.pending_bytes = 0;
         self.session.commit(TIMEOUT).context("cannot write the new volume")
+    }
+
+    /// Commits the records, and then one that makes a volume with another's page files like a restored one: `settings`
+    /// are changed, and its log holds go unless it `keeps_holds`. Returns the epoch.
+    pub fn detach(
+        mut self,
+        (engine, settings): (Engine, &[PageKey]),
+        watermark: u64,
+        keeps_holds: bool,
+    ) -> anyhow::Result<u64> {
+        self.commit()?;
+        let pages = self.session.read_pages(GroupId(0), settings)?;
+        let put = |(key, page): (&PageKey, Option<Bytes>)| {
+            Change::Put(*key, (engine.restored_page)(key, page.unwrap_or_default()))
+        };
+        let mut changes: Vec<Change> = settings.iter().zip(pages).map(put).collect();
+        if !keeps_holds {
+            changes.push(Change::Delete { from: HOLD_KEYS.start, to: HOLD_KEYS.end });
+        }
+        let last = self.session.log().vdl();
+        let end = Lsn(last.end.0.next_multiple_of(LOG_BLOCK) + INTO_BLOCK);
+        let (span, parts) =
+            (Span { start: last.end.aligned(), end }, vec![(GroupId(0), changes, Bytes::new())]);
+        self.write(Record { span, prev: last.start, parts }, watermark)?;
+        self.close(end)
     }
 
     /// Commits the records, which must end at `end`; returns the epoch.

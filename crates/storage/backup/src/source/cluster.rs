@@ -59,7 +59,7 @@ impl Cluster for LiveCluster {
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
         let timeout = match message {
             Message::AskStanding { .. } => PROMPT_TIMEOUT,
-            Message::Pull { .. } => LOG_TIMEOUT,
+            Message::Pull { .. } | Message::Chunk(_) => LOG_TIMEOUT,
             _ => READ_TIMEOUT,
         };
         self.clients.ask(member.node, &member.address, message, timeout)

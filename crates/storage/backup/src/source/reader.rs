@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::{Context as _, bail};
+use bytes::Bytes;
 use quorum::Quorum;
 use registry::{Member, VolumeInfo, WithEngine};
 use types::{Epoch, GroupId, History, Lsn, NodeId, PageKey, SegmentId, Span};
 use volume::read::Reports;
 use volume::read::log::{Fetched, HOLD_KEYS, LogRequest};
-use wire::{Batch, Message};
+use wire::{Batch, BatchHeader, Extension, Message, Refusal};
 
 use super::cluster::Cluster;
 use crate::format::chunk::Chunk;
@@ -26,6 +27,13 @@ pub struct Survey {
     pub complete: Lsn,
     /// All members, the most complete of the three first.
     members: Vec<Member>,
+}
+
+impl Survey {
+    /// The group's members.
+    pub(crate) fn members(&self) -> &[Member] {
+        &self.members
+    }
 }
 
 /// The answer to a request for log.
@@ -121,12 +129,73 @@ impl<C: Cluster> Reader<C> {
 
     /// The group's log after `after`.
     pub fn pull(&mut self, survey: &Survey, after: Lsn, bytes_max: u32) -> anyhow::Result<Pulled> {
+        self.pull_by(survey, (after, bytes_max), &mut Self::ask)
+    }
+
+    /// The same with the batches as the member stores them, and the position up to which they are final. `None` if the
+    /// members no longer retain them.
+    pub(crate) fn pull_packed(
+        &mut self,
+        survey: &Survey,
+        after: Lsn,
+        bytes_max: u32,
+    ) -> anyhow::Result<Option<(Vec<Bytes>, Lsn)>> {
+        let mut encoded = Vec::new();
+        let pulled = self.pull_by(survey, (after, bytes_max), &mut |reader, member, pull| {
+            reader.ask_packed(member, pull, &mut encoded)
+        })?;
+        let Pulled::Batches(batches, upto) = pulled else { return Ok(None) };
+        encoded.truncate(batches.len());
+        Ok(Some((encoded, upto)))
+    }
+
+    /// The answer to a `Pull`. Its batches may lack their parts; `encoded` has them whole.
+    fn ask_packed(
+        &mut self,
+        member: &Member,
+        pull: &Message,
+        encoded: &mut Vec<Bytes>,
+    ) -> anyhow::Result<Message> {
+        let Message::Pull { segment, history, after, bytes_max } = pull.clone() else {
+            bail!("only log is sent packed");
+        };
+        let packed = Extension::PullPacked { segment, history, after, bytes_max };
+        let answer = match self.ask(member, &packed.into())? {
+            Message::Refused(Refusal::Version { .. }) => self.ask(member, pull)?,
+            answer => answer,
+        };
+        match answer {
+            Message::Chunk(bytes) => {
+                let Extension::Packed { report, batches } = Extension::decode(bytes)? else {
+                    bail!("unexpected reply to a log request");
+                };
+                *encoded = batches;
+                let bare = |batch: &Bytes| {
+                    BatchHeader::peek(batch).map(|(header, _)| Batch { header, parts: Vec::new() })
+                };
+                let batches = encoded.iter().map(bare).collect::<Result<_, _>>()?;
+                Ok(Message::Fill { segment, report, batches })
+            }
+            Message::Fill { ref batches, .. } => {
+                *encoded = batches.iter().map(Batch::encode).collect();
+                Ok(answer)
+            }
+            refusal => Ok(refusal),
+        }
+    }
+
+    fn pull_by(
+        &mut self,
+        survey: &Survey,
+        (after, bytes_max): (Lsn, u32),
+        ask: &mut impl FnMut(&mut Self, &Member, &Message) -> anyhow::Result<Message>,
+    ) -> anyhow::Result<Pulled> {
         let request =
             LogRequest::new(self.segment(survey.group), &survey.history, after, bytes_max);
         let nodes = survey.members.iter().map(|member| member.node);
         let fetched = request.fetch(nodes, |node, message| {
             let member = survey.members.iter().find(|member| member.node == node);
-            self.ask(member.context("it is not a member")?, message)
+            ask(self, member.context("it is not a member")?, message)
         })?;
         match fetched {
             Fetched::Batches(batches, report) => {

@@ -64,6 +64,11 @@ fn a_backup_in_format_2_restores() {
     check_fixture("tests/format-2.txt");
 }
 
+#[test]
+fn a_backup_in_format_3_restores() {
+    check_fixture("tests/format-3.txt");
+}
+
 /// The file has lines `object KEY HEX`, `empty KEY` and `restores TARGET RESULT`.
 fn check_fixture(path: &str) {
     let shared = Shared(Mutex::new(World::default()));

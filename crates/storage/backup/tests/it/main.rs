@@ -9,6 +9,7 @@ mod scenarios;
 mod seeding;
 mod settings;
 mod simulation;
+mod stores;
 mod world;
 
 use proptest::test_runner::{Config, RngSeed};

@@ -13,12 +13,14 @@ use backup::restore::download::ChunkAddress;
 use backup::restore::lazy::PinnedImage;
 use backup::restore::replay::replay_log;
 use backup::{Plan, Target};
+use bytes::Bytes;
 use protocol::Record;
 use segstore::image::IMAGE_RECORD;
 use types::{GroupId, Lsn};
 
 use crate::simulation::sometimes_with_redo;
-use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
+use crate::stores::restore_segment;
+use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply, key};
 
 fn seeds(quick: u64, full: u64) -> std::ops::Range<u64> {
     0..if std::env::var_os("SIXFOLD_TEST_FULL").is_some() { full } else { quick }
@@ -37,7 +39,7 @@ fn after<'a>(mut pages: Pages, group: GroupId, records: impl Iterator<Item = &'a
 }
 
 /// A group's pages in the model, as of a durable position.
-fn expected(world: &World, group: GroupId, end: Lsn) -> Pages {
+pub fn expected(world: &World, group: GroupId, end: Lsn) -> Pages {
     let records = world.log.iter().map(|written| &written.record);
     after(Pages::new(), group, records.take_while(|record| record.span.end <= end))
 }
@@ -94,11 +96,13 @@ pub struct Restored {
     has_redo: bool,
     image: PinnedImage,
     log: Vec<Record>,
+    /// As a clone from the bucket: each group's address, and the log.
+    clone: Option<(Vec<Bytes>, Vec<Record>)>,
 }
 
 impl Restored {
     pub fn new(shared: &Shared, plan: Plan) -> anyhow::Result<Restored> {
-        let (plan, has_redo) = sometimes_with_redo(plan);
+        let (plan, has_redo) = sometimes_with_redo(plan.with_settings(Vec::new()));
         let now = shared.lock().now;
         let (image, mut log) = (PinnedImage::new(shared, &plan, now)?, Vec::new());
         replay_log(
@@ -113,7 +117,16 @@ impl Restored {
             },
         )
         .expect("the log is there");
-        Ok(Restored { plan, has_redo, image, log })
+        let clone = image.as_clone(shared, &plan).map(|clone| {
+            let mut log = Vec::new();
+            let replayed = clone.replay(&mut quiet, &mut |record, _| {
+                log.push(record);
+                Ok(())
+            });
+            replayed.expect("the log is there");
+            ((0..plan.groups).map(|group| clone.seed(GroupId(group)).remove(0).1).collect(), log)
+        });
+        Ok(Restored { plan, has_redo, image, log, clone })
     }
 
     /// Downloads every page as a node does, and compares the volume with the model.
@@ -129,7 +142,13 @@ impl Restored {
                 });
             }
             let restored = after(pages, group, self.log.iter());
-            assert_eq!(restored, expected(&shared.lock(), group, self.plan.end));
+            let expected = expected(&shared.lock(), group, self.plan.end);
+            assert_eq!(restored, expected);
+            if let Some((addresses, log)) = &self.clone {
+                let (segment, first) =
+                    ((group, &addresses[group.0 as usize][..]), [key(3), key(17)]);
+                assert_eq!(restore_segment((shared, None), segment, log, &first)?, expected);
+            }
         }
         Ok(())
     }

@@ -3,22 +3,31 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
+use encryption::MasterKeys;
 use protocol::Record;
 use registry::{EngineVersion, GroupInfo, Member, VolumeInfo, WithEngine};
 use types::{
     ClusterId, EngineError, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, MembershipEpoch,
     PageKey, SegmentId, Span, Timeline, VolumeId,
 };
-use wire::{Batch, BatchHeader, Change, Message, Part, PartMeta, Refusal, SegmentReport};
+use wire::{
+    Batch, BatchBuilder, BatchHeader, Change, Extension, Message, Part, PartMeta, Refusal,
+    SegmentReport,
+};
 
+use backup::archive::incremental::{Job, JobState};
+use backup::bucket::Store;
 use backup::restore::clone_point::ClonePoint;
 use backup::source::Cluster;
 use backup::{Bucket, Engine, Time};
+
+use crate::stores::Uploader;
 
 pub const VOLUME: VolumeId = VolumeId(7);
 pub const ENGINE: Engine = Engine { commit_time, restored_page: |_, page| page };
@@ -29,7 +38,7 @@ fn commit_time(body: &[u8]) -> Option<Time> {
     Some(Time(i64::from_le_bytes(*body.strip_prefix(b"C")?.first_chunk()?)))
 }
 
-fn key(number: u64) -> PageKey {
+pub fn key(number: u64) -> PageKey {
     PageKey([number as u8; PageKey::SIZE])
 }
 
@@ -159,8 +168,20 @@ pub struct World {
     pub scans_fully: bool,
     /// Whether requests overlap, so that the world moves only during some of them.
     pub overlaps: bool,
-    /// Pages that a load adds at the end of the keys during each scan.
+    /// Pages that a load adds at the end of the keys during each scan, and each upload of a part of a file.
     pub added_per_scan: u64,
+    /// The members' stores, the size of their blocks, and their keys.
+    pub uploaders: BTreeMap<usize, Uploader>,
+    pub block_bytes: usize,
+    pub masters: Option<Arc<MasterKeys>>,
+    /// Where they save to, if not here.
+    pub real_bucket: Option<Arc<Store>>,
+    /// The member and the group of each save that was asked for.
+    pub saves: Vec<(usize, u32)>,
+    /// A member that answers nothing.
+    pub down: Option<usize>,
+    /// Whether the members speak only wire version 4.
+    pub is_old: bool,
 }
 
 impl World {
@@ -169,6 +190,7 @@ impl World {
         let mut world =
             World { random: seed, now, writing: true, moving: true, ..World::default() };
         (world.retention, world.announcing) = (Duration::from_secs(40), true);
+        world.block_bytes = 128;
         world.groups.push(Default::default());
         world.recover();
         world
@@ -241,25 +263,32 @@ impl World {
 
     /// Commits whole pages of group 0, and tells every member so.
     pub fn commit(&mut self, pages: Vec<(PageKey, Bytes)>) {
+        self.commit_to(0, pages);
+    }
+
+    /// The same for any group, which is added if need be.
+    pub fn commit_to(&mut self, group: usize, pages: Vec<(PageKey, Bytes)>) {
+        self.groups.resize_with(self.groups.len().max(group + 1), Default::default);
         let last = self.log.last().map_or(Span::ZERO, |written| written.record.span);
         let start = last.end.max(Lsn(1 << 20));
-        let (span, prev) = (Span { start, end: start.plus(8) }, last.start);
+        let bytes: usize = pages.iter().map(|(_, page)| page.len()).sum();
+        let (span, prev) = (Span { start, end: start.plus(8 + bytes as u64) }, last.start);
         let changes: Vec<_> = pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
         let body = Bytes::from([&b"C"[..], &self.now.0.to_le_bytes()].concat());
         let meta = PartMeta { span, prev, shared: Default::default() };
         self.watermark += 1;
         let part = Part { meta, changes: changes.clone(), body: body.clone() };
-        self.groups[0].0.push((part, self.watermark));
-        let record = Record { span, prev, parts: vec![(GroupId(0), changes, body)] };
+        self.groups[group].0.push((part, self.watermark));
+        let record = Record { span, prev, parts: vec![(GroupId(group as u32), changes, body)] };
         let (watermark, committed) = (self.watermark, Some(self.now));
         self.log.push(Written { record, watermark, committed, acknowledged: None });
         for _ in 0..2 {
-            (0..6).for_each(|member| self.replicate(0, member, 0));
+            (0..6).for_each(|member| self.replicate(group, member, 0));
             self.advance();
         }
     }
 
-    fn load(&mut self) {
+    pub fn load(&mut self) {
         for _ in 0..self.added_per_scan {
             let mut key = PageKey::MIN;
             key.0[4..12].copy_from_slice(&(self.log.len() as u64).to_be_bytes());
@@ -405,9 +434,30 @@ impl World {
                     entries.map(|(key, page)| (*key, *read_point, page.clone())).collect();
                 Message::Entries { entries, next: found.next().map(|(key, _)| *key) }
             }
+            Message::Chunk(_) if self.is_old => {
+                Message::Refused(Refusal::Version { ours: 4, theirs: 5 })
+            }
+            Message::Chunk(bytes) => {
+                let Ok(Extension::PullPacked { segment, history, after, .. }) =
+                    Extension::decode(bytes.clone())
+                else {
+                    panic!("it is no request for log");
+                };
+                packed(pull(replica(&segment), segment, &history, after, cuts))
+            }
             other => panic!("an archiver only reads, but sent {other:?}"),
         }
     }
+}
+
+fn packed(answer: Message) -> Message {
+    let Message::Fill { report, batches, .. } = answer else { return answer };
+    let pack = |Batch { header, parts }| {
+        let mut builder = BatchBuilder::new(header.base);
+        parts.iter().for_each(|part| builder.push(part));
+        builder.finish(&header)
+    };
+    Extension::Packed { report, batches: batches.into_iter().map(pack).collect() }.into()
 }
 
 /// Batches that overlap, begin before `after`, and reach beyond the durable point.
@@ -466,6 +516,43 @@ impl Shared {
         Ok(done)
     }
 
+    /// Runs a job as a member does. Its files may reach as far as it knows the log to be durable.
+    fn save(&self, member: usize, job: &Job) -> JobState {
+        let (group, point) = (job.segment().group, job.point());
+        let (files, mut unfinished, real_bucket) = {
+            let world = &mut *self.lock();
+            world.saves.push((member, group.0));
+            let (low_water, is_ahead) = (world.below(3), world.below(3) == 0);
+            let replica = &world.groups[group.0 as usize].1[member];
+            if replica.history.last_epoch() < point.epoch || replica.scl() < job.complete_to {
+                return JobState::Failed("injected: the member is behind".to_owned());
+            }
+            let durable = replica.vdl.end.max(point.at.end);
+            let parts = &replica.parts
+                [..replica.parts.partition_point(|(of, _)| of.meta.span.end <= durable)];
+            let low_water = if low_water == 0 && world.moving { Lsn::ZERO } else { durable };
+            let new = || Uploader::new(member, world.block_bytes, world.masters.as_deref());
+            let uploader = world.uploaders.entry(member).or_insert_with(new);
+            let files = uploader.save(job, parts, (low_water, is_ahead));
+            (
+                files,
+                uploader.unfinished.remove(&group).unwrap_or_default(),
+                world.real_bucket.clone(),
+            )
+        };
+        let (bucket, uploaded) =
+            (real_bucket.as_deref().map_or(self as &dyn Bucket, |real| real), AtomicU64::new(0));
+        let saved = job.run((bucket, &files), &mut unfinished, &|bytes, upload| {
+            self.lock().load();
+            uploaded.fetch_add(bytes, Relaxed);
+            upload()
+        });
+        if let Some(uploader) = self.lock().uploaders.get_mut(&member) {
+            uploader.unfinished.insert(group, unfinished);
+        }
+        JobState::of(saved, uploaded.into_inner())
+    }
+
     /// A request to the bucket.
     fn access<T>(&self, work: impl FnOnce(&mut World) -> T) -> anyhow::Result<T> {
         {
@@ -522,6 +609,14 @@ impl Cluster for &Shared {
             bail!("injected: the node is down");
         }
         let at = NODES.iter().position(|name| *name == member.node.as_str()).expect("a member");
+        ensure!(self.lock().down != Some(at), "injected: the node is down for long");
+        if let Message::Chunk(bytes) = message
+            && let Extension::Save { segment, job } = Extension::decode(bytes.clone())?
+            && !self.lock().is_old
+        {
+            let state = self.save(at, &Job::decode(segment, &job)?);
+            return self.request(|_| Extension::Saving(state.encode().into()).into());
+        }
         if matches!(message, Message::Scan { .. }) {
             self.lock().load();
         }
@@ -569,7 +664,8 @@ impl Bucket for Shared {
     fn delete(&self, key: &str) -> anyhow::Result<()> {
         self.change(|world| {
             let existed = world.objects.remove(key).is_some();
-            world.deleted_chunks += usize::from(existed && key.contains("/chunks/"));
+            world.deleted_chunks +=
+                usize::from(existed && (key.contains("/chunks/") || key.contains("/pages/")));
         })
     }
 

@@ -1,12 +1,15 @@
-//! Answers to archivers: the hot log's batches as they are, and the state of a save (rule N40).
+//! Answers to archivers: the hot log's batches and the page files as they are, and the state of a save (rule N40).
 
 use std::time::Instant;
 
+use anyhow::Context as _;
 use bytes::Bytes;
+use segstore::ClonePoint;
+use segstore::saved::Save;
 use types::{History, Lsn, SegmentId};
 use wire::{Extension, Message, Refusal};
 
-use crate::shared::Shared;
+use crate::shared::{Shared, check_complete};
 
 /// Bytes of log in one answer, before compression.
 const LOG_BYTES_MAX: u32 = 32 << 20;
@@ -46,4 +49,27 @@ fn pull(
         batches = read.map_err(|error| error.refusal(after))?;
     }
     Ok(Extension::Packed { report, batches })
+}
+
+/// See [`crate::Node::page_files`].
+pub(crate) fn page_files(
+    shared: &Shared,
+    segment: SegmentId,
+    point: ClonePoint,
+    complete_to: Lsn,
+) -> anyhow::Result<Result<Save, String>> {
+    let report = shared.report(segment).ok_or(Refusal::NoSegment(segment))?;
+    if let Err(not_yet) = check_complete(&report, segment, (point, complete_to))? {
+        return Ok(Err(not_yet.to_string()));
+    }
+    // A panic in the store stops the node, whoever has called it.
+    let files = telemetry::jobs::essential(|| shared.store.save_files(segment, point));
+    let files = files.inspect_err(|_| shared.damage_met());
+    Ok(files.with_context(|| format!("cannot save segment {segment}"))?.ok_or_else(|| match shared
+        .store
+        .remote_objects(segment)
+    {
+        0 => "its files are being cloned, copied or encrypted".to_owned(),
+        _ => "it is still being downloaded from the backup that it was restored from".to_owned(),
+    }))
 }

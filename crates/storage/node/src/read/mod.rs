@@ -1,6 +1,6 @@
 //! The read path: threads that serve pages, scans, log ranges and files.
 
-mod archivers;
+pub(crate) mod archivers;
 pub(crate) mod disk;
 pub(crate) mod event_loop;
 pub(crate) mod fetch;

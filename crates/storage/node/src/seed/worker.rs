@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use registry::FileUse;
-use segstore::{ClonePoint, FlushLimit, Seeded};
+use segstore::{ClonePoint, FlushLimit, Seeded, saved};
 use types::{Lsn, PageKey, SegmentId, VolumeId};
 use wire::{Message, Refusal, SegmentSpec};
 
 use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::requester::Requester;
-use crate::shared::Shared;
+use crate::shared::{Shared, check_complete};
 
 /// Jobs that may wait: one for each group of a large volume.
 const JOBS_MAX: usize = 16_384;
@@ -90,23 +90,24 @@ fn attempt(shared: &Shared, Seed { spec, origin, .. }: &Seed) -> Result<Seeded, 
             shared.store.seed_empty(spec, point.at, point.watermark).map_err(failed)
         }
         Origin::Image(objects) => {
-            if let Some((_, object)) = objects.first() {
-                let checked = shared.images.source().and_then(|source| source.check(object));
-                checked.map_err(|why| Attempt::Failed(Refusal::Malformed(why)))?;
-            }
-            shared.store.seed_image(spec, objects).map_err(failed)
+            let open = |(_, object): &(PageKey, Bytes)| {
+                let source = shared.images.source()?;
+                source.check(object).and_then(|()| source.seed(object))
+            };
+            let save = objects.first().map_or(Ok(None), open);
+            let seeded = match save.map_err(|why| Attempt::Failed(Refusal::Malformed(why)))? {
+                Some(saved::Seed { manifest, addresses, at, watermark }) => {
+                    shared.store.seed_saved(spec, &manifest, &addresses, at, watermark)
+                }
+                None => shared.store.seed_image(spec, objects),
+            };
+            seeded.map_err(failed)
         }
         Origin::Parent { source, limit, point, complete_to } => {
-            let report = shared.report(*source).filter(|report| report.full);
-            let report = report.ok_or(Attempt::Failed(Refusal::Hydrating(*source)))?;
-            // Under an older history it may hold parts below the point that were truncated since.
-            if report.history.last_epoch() < point.epoch {
-                return Err(Attempt::NotReady(Refusal::NotAdopted { epoch: point.epoch }));
-            }
-            if report.scl < *complete_to {
-                let (scl, asked) = (report.scl, *complete_to);
-                return Err(Attempt::NotReady(Refusal::Behind { scl, asked }));
-            }
+            let report = shared.report(*source).ok_or(Refusal::Hydrating(*source));
+            let checked =
+                report.and_then(|of| check_complete(&of, *source, (*point, *complete_to)));
+            checked.map_err(Attempt::Failed)?.map_err(Attempt::NotReady)?;
             let held = || Refusal::Malformed(format!("segment {source} cannot be flushed now"));
             let seeded = shared.store.seed_clone(spec, limit, *point).map_err(failed)?;
             seeded.ok_or_else(|| Attempt::NotReady(held()))

@@ -13,7 +13,7 @@ use std::thread::Thread;
 
 use link::{Host, Party};
 use registry::{SegmentCopy, SegmentUse};
-use segstore::{Store, Usage};
+use segstore::{ClonePoint, Store, Usage};
 use types::{Lsn, SegmentId};
 use wire::{Refusal, SegmentReport};
 
@@ -222,4 +222,24 @@ impl Shared {
             Some((true, _)) => Ok(()),
         }
     }
+}
+
+/// Whether a segment with this report holds all its parts up to a durable point, given how far it must be complete for
+/// that. The inner error passes by itself.
+pub(crate) fn check_complete(
+    report: &SegmentReport,
+    segment: SegmentId,
+    (point, complete_to): (ClonePoint, Lsn),
+) -> Result<Result<(), Refusal>, Refusal> {
+    if !report.full {
+        return Err(Refusal::Hydrating(segment));
+    }
+    // Under an older history it may hold parts below the point that were truncated since.
+    if report.history.last_epoch() < point.epoch {
+        return Ok(Err(Refusal::NotAdopted { epoch: point.epoch }));
+    }
+    if report.scl < complete_to {
+        return Ok(Err(Refusal::Behind { scl: report.scl, asked: complete_to }));
+    }
+    Ok(Ok(()))
 }

@@ -10,4 +10,5 @@ mod save;
 
 pub use manifest::check_manifest;
 pub use pages::{PageHistory, SavedPages};
+pub use restore::Seed;
 pub use save::{Save, SavedFile};

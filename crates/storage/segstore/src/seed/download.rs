@@ -54,6 +54,16 @@ pub trait ImageSource: Send + Sync {
         let _ = (address, range);
         Err("this source cannot read saved page files".to_owned())
     }
+
+    /// The save that this object names; `None` if it names pages instead.
+    ///
+    /// # Errors
+    /// Why it cannot be read now.
+    #[doc(hidden)]
+    fn seed(&self, object: &[u8]) -> Result<Option<crate::saved::Seed>, String> {
+        let _ = object;
+        Ok(None)
+    }
 }
 
 /// A stub's entries: the first key of each range, and its object.

@@ -56,8 +56,9 @@ fn write_0_3(dev: &Dev, dir: &Path, client: &mut Client) -> Result<()> {
     })?;
     dev.snapshot("tuesday-night")?;
     let id = dev.json("status")?["volume"]["id"].as_str().unwrap_or_default().to_owned();
-    let deltas = dir.join(format!("backup/volumes/{id}/deltas"));
-    dev.wait_for("status", "the backup has delta files", |_| deltas.is_dir()).map(drop)
+    let has = |folder: &str| dir.join(format!("backup/volumes/{id}/{folder}")).is_dir();
+    dev.wait_for("status", "the backup has changed pages", |_| has("deltas") || has("pages"))
+        .map(drop)
 }
 
 fn check_0_3(dev: &Dev) -> Result<()> {

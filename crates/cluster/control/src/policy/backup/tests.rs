@@ -42,7 +42,10 @@ fn an_older_node_holds_back_the_format_and_hands_its_volumes_to_a_newer_one() {
     assert_eq!(archivers.heartbeat(report("a1", 0, None), &volumes, at(3)), volumes);
     assert_eq!(archivers.heartbeat(report("b1", 2, None), &volumes, at(4)), volumes);
     assert_eq!(archivers.heartbeat(report("a1", 0, None), &volumes, at(5)), []);
-    assert_eq!([archivers.format(at(100)), archivers.format(at(200))], [0, 2]);
+    assert_eq!(archivers.heartbeat(report("c1", 3, None), &volumes, at(6)), volumes);
+    assert_eq!(archivers.heartbeat(report("b1", 2, None), &volumes, at(7)), []);
+    archivers.heartbeat(report("b1", 2, None), &volumes, at(100));
+    assert_eq!([100, 200, 300].map(|second| archivers.format(at(second))), [0, 2, 3]);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Deletes the objects that an index does not need, a grace period after it was published (rules B8 and B14).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::collect_saves::{self, Swept};
 use crate::archive::archiver::INDEXES_KEPT;
 use crate::format::id::{Id, Kind};
 use crate::format::keys::Folder;
@@ -15,8 +17,6 @@ use crate::time::Time;
 /// The most names that one listing keeps, which bounds memory; and the most listings of one folder.
 const GARBAGE_MAX: usize = 20_000;
 const LISTINGS_MAX: usize = 100;
-/// Deletions at once.
-const DELETES_AT_ONCE: usize = 16;
 
 /// The task.
 #[derive(Clone)]
@@ -25,10 +25,18 @@ pub(super) struct Collect {
     pub root: Arc<Root>,
     /// Objects of its own generation from this number on belong to tasks whose results it does not have.
     pub unfinished: u64,
+    /// What earlier collections have done, and then this one.
+    pub swept: Swept,
+}
+
+/// The objects that an index names, and the numbers of its log.
+struct Needed {
+    objects: BTreeSet<(Kind, Id)>,
+    log: Vec<Range<u64>>,
 }
 
 impl Collect {
-    fn is_garbage(&self, needed: &BTreeSet<(Kind, Id)>, kind: Kind, id: Id) -> bool {
+    fn is_garbage(&self, needed: &Needed, kind: Kind, id: Id) -> bool {
         let (root, own) = (&self.root, self.root.id());
         let below = |number: u64| id < Id { number, ..own };
         match kind {
@@ -36,34 +44,39 @@ impl Collect {
             Kind::Index => below(own.number.saturating_sub(INDEXES_KEPT)),
             Kind::Log => {
                 let name = id.name(Folder::Log);
-                let is_in_series =
-                    root.series.iter().any(|series| series.log().contains(&id.number))
-                        && root.base.log_name(id.number) == name;
+                let is_in_series = needed.log.iter().any(|log| log.contains(&id.number))
+                    && root.base.log_name(id.number) == name;
                 below(root.base.next_log) && !is_in_series && !root.base.needs(name)
             }
             _ => {
                 let is_in_image = kind == Kind::Chunks && root.base.needs(id.name(Folder::Chunks));
-                below(self.unfinished) && !is_in_image && !needed.contains(&(kind, id))
+                below(self.unfinished) && !is_in_image && !needed.objects.contains(&(kind, id))
             }
         }
     }
 
     /// Returns whether garbage is left, because it is pinned or there is too much.
-    pub fn run(&self, objects: Objects<'_>, now: Time) -> anyhow::Result<bool> {
+    pub fn run(&mut self, objects: Objects<'_>, now: Time) -> anyhow::Result<bool> {
         let Objects { bucket, volume, .. } = objects;
         objects.check_mounted()?;
         let (pinned, images) = (objects.pinned(now)?, Pins::read(bucket, &self.root.base, now)?);
         objects.check_mounted()?;
-        let is_pinned = |kind: Kind, id: Id| {
-            pinned.contains(&(kind, id))
-                || (kind == Kind::Chunks && images.covers(id.name(Folder::Chunks)))
+        let is_pinned = |kind: Kind, id: Id| match kind {
+            Kind::Chunks => pinned.chunks.contains(&id) || images.covers(id.name(Folder::Chunks)),
+            Kind::Deltas => pinned.deltas.contains(&id),
+            _ => false,
         };
-        let mut needed = BTreeSet::new();
+        let mut needed = Needed { objects: BTreeSet::new(), log: self.root.needed_log_numbers() };
         needs::visit(objects, &self.root, &mut |need| {
-            needed.insert(need.object());
+            needed.objects.insert(need.object());
         })?;
 
-        let mut is_left = false;
+        let unfinished = Id { number: self.unfinished, ..self.root.id() };
+        let mut is_left = collect_saves::collect(
+            (objects, &self.root),
+            (unfinished, &pinned.saves),
+            &mut self.swept,
+        )?;
         let mut sweep = |kind: Kind| -> anyhow::Result<bool> {
             let (folder, mut garbage) = (kind.of(volume), Vec::new());
             bucket.visit(&folder, &mut |entry| match Id::parse(entry)
@@ -73,14 +86,7 @@ impl Collect {
                 Some(_) if garbage.len() < GARBAGE_MAX => garbage.push(entry.to_owned()),
                 _ => {}
             })?;
-            if !garbage.is_empty() {
-                // Any later generation now starts from that index or a newer one.
-                objects.check_claim()?;
-            }
-            for batch in garbage.chunks(DELETES_AT_ONCE) {
-                let delete = |entry| bucket.delete(&format!("{folder}/{entry}"));
-                objects.each(batch.iter().collect(), delete)?;
-            }
+            objects.delete_all(&folder, &garbage)?;
             Ok(garbage.len() < GARBAGE_MAX)
         };
         let mut has_more = false;

@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{Lsn, PageKey};
+use types::Lsn;
 
+use super::batches::Batches;
 use super::hold::{Filled, Hold};
+use super::saving::Saving;
 use super::schedule::Schedule;
 use super::tuning::{BUSY_SURVEY_EVERY, FLUSH_BURST, FLUSH_EVERY, Tuning};
 use crate::archive::archiver::{AHEAD_MAX, STEP_MAX, SURVEY_EVERY};
-use crate::archive::tail::Tail;
+use crate::archive::tail::{Buffer as _, Tail};
 use crate::engine::Engine;
 use crate::format::log_table::Point;
 use crate::format::root::{Root, Snapshot};
-use crate::format::series::{Group, Series, Unread};
-use crate::source::{Cluster, Tailer};
+use crate::format::save_table::{SaveTable, Saves};
+use crate::format::series::Series;
+use crate::source::Cluster;
 use crate::time::Time;
 use crate::verification::Verification;
 
@@ -33,13 +36,17 @@ pub struct Counters {
 
 /// See the module's description.
 pub struct Coordinator<C> {
-    pub(super) tail: Tail<C>,
+    pub(super) tail: Tail<C, Batches>,
     pub(super) engine: Engine,
     pub(super) tuning: Tuning,
     /// The next index. Every object that it names is in the bucket.
     pub(super) root: Root,
     pub(super) hold: Hold,
     pub(super) schedule: Schedule,
+    /// The saves of the last series, if that is open and has format 3.
+    pub(super) saving: Option<Saving>,
+    /// What was known to be durable before the last surveys began.
+    pub(super) surveyed_after: Lsn,
     /// The end of the last log object, uploaded or not.
     pub(super) sealed: Point,
     /// The clock at the last step, and the time that archivers have run (rule B12). All periods go by the latter.
@@ -93,9 +100,9 @@ impl<C: Cluster> Coordinator<C> {
         }
     }
 
-    /// Lets so many groups be compacted at once.
-    pub fn set_compactions_max(&mut self, count: usize) {
-        self.schedule.compactions_max = count;
+    /// Says that every node knows format 3. A series of format 2 goes on until the next one has its base (rule B21).
+    pub fn allow_saves(&mut self) {
+        self.wants_base |= !self.root.has_saves();
     }
 
     /// Where the log in the bucket ends.
@@ -118,11 +125,11 @@ impl<C: Cluster> Coordinator<C> {
         self.hold.bytes
     }
 
-    /// Bytes of pages read so far for a base that is being taken.
+    /// Bytes of page files uploaded so far for a base that is being taken.
     pub fn base_progress(&self) -> Option<u64> {
         let series =
             self.root.series.last().filter(|series| series.first.is_none() && series.is_open())?;
-        Some(series.groups.iter().map(|group| group.summary.base).sum())
+        Some(series.saves.as_ref()?.stored + self.saving.as_ref()?.uploaded())
     }
 
     /// The volume's epoch, while the nodes hold log above the durable point that they know.
@@ -132,8 +139,9 @@ impl<C: Cluster> Coordinator<C> {
 
     /// Why it is not making progress.
     pub fn problem(&self) -> Option<String> {
-        let problems =
-            [self.schedule.problem(), self.hold.problem.as_deref(), self.tail.problem.as_deref()];
+        let saves = self.saving.as_ref().and_then(|saving| saving.problem(self.steady));
+        let (hold, tail) = (self.hold.problem.as_deref(), self.tail.problem.as_deref());
+        let problems = [self.schedule.problem(), hold, tail, saves];
         let problems: Vec<&str> = problems.into_iter().flatten().collect();
         (!problems.is_empty()).then(|| problems.join("; "))
     }
@@ -151,12 +159,12 @@ impl<C: Cluster> Coordinator<C> {
         let now = self.tail.reader.cluster.now();
         self.steady = self.steady.plus(now.since(self.now).min(STEP_MAX));
         self.now = now;
-        let has_read_all = self.tail.tailer.as_ref().map(|tailer| tailer.position.end)
-            >= Some(self.tail.reader.durable.end);
+        let has_read_all = self.tail.buffer.position() >= Some(self.tail.reader.durable.end);
         let period = if self.has_filled && has_read_all { BUSY_SURVEY_EVERY } else { SURVEY_EVERY };
         let is_surveying = now.is_due(self.tail.surveyed, period);
         if is_surveying {
             self.has_filled = false;
+            self.surveyed_after = self.tail.reader.durable.end.max(self.sealed.end);
             self.tail.survey(now);
         }
         let is_busy = self.hold.make_room() && self.read_log(is_surveying);
@@ -169,11 +177,11 @@ impl<C: Cluster> Coordinator<C> {
     }
 
     fn read_log(&mut self, is_surveying: bool) -> bool {
-        let before = self.tail.buffer.len();
+        let (before, position) = (self.tail.buffer.bytes(), self.tail.buffer.position);
         let Filled { is_full, is_intact } =
-            self.hold.fill(&mut self.tail, self.tuning.log_object_bytes());
+            self.hold.fill(&mut self.tail, self.tuning.log_object_bytes);
         self.has_filled |= is_full;
-        let has_grown = self.tail.buffer.len() > before;
+        let has_grown = self.tail.buffer.position.map(|at| at.end) > position.map(|at| at.end);
         if has_grown {
             self.written = self.steady;
             self.buffered = if before == 0 { self.steady } else { self.buffered };
@@ -182,11 +190,8 @@ impl<C: Cluster> Coordinator<C> {
             (is_surveying && !has_grown) || self.steady.since(self.buffered) >= FLUSH_EVERY;
         let is_awaited = self.requested.is_some()
             || !self.snapshot_requests.is_empty()
-            || self
-                .root
-                .series
-                .last()
-                .is_some_and(|series| is_base_read(series) && series.first.is_none());
+            || (self.base_progress().is_some()
+                && self.saving.as_ref().is_some_and(Saving::awaits_log));
         if is_full || !is_intact || (is_awaited && is_surveying) {
             self.seal();
         } else if is_ripe && before > 0 && self.flushed_until <= self.steady.plus(FLUSH_BURST) {
@@ -196,7 +201,7 @@ impl<C: Cluster> Coordinator<C> {
         if !is_intact {
             let (volume, position) = (self.root.base.volume, self.sealed.end);
             tracing::warn!(%volume, %position, "the backup has a gap: the nodes no longer have the log; taking a new base");
-            self.tail.tailer = None;
+            self.tail.buffer.end();
             self.counters.gaps += 1;
         }
         is_full
@@ -204,18 +209,25 @@ impl<C: Cluster> Coordinator<C> {
 
     /// Makes the buffer the next log object.
     fn seal(&mut self) {
-        let writer = (self.engine, self.root.base.generation);
-        self.hold.seal((&mut self.tail, &mut self.sealed), writer, self.steady);
+        self.hold.seal((&mut self.tail, &mut self.sealed), self.root.base.generation, self.steady);
     }
 
     /// Brings the series up to the log that has been uploaded.
     pub(super) fn advance(&mut self) {
         let now = self.now;
         while let Some(held) = self.hold.pop_uploaded() {
-            let before = self.root.series.last().map_or(Lsn::MAX, |series| series.last.end);
-            self.counters.log_bytes += held.log.point.end.0.saturating_sub(before.0);
+            let before = self.root.series.last().map_or(held.log.point, |series| series.last);
+            self.counters.log_bytes += held.log.point.end.0.saturating_sub(before.end.0);
+            if let Some(saving) = &mut self.saving {
+                saving.note_log((before, held.log.point), &held.groups, self.steady);
+            }
             self.root.append(held.log);
             self.observed = held.observed;
+        }
+        let mut has_base = None;
+        if let Some((saving, series)) = self.saving.as_mut().zip(self.root.series.last_mut()) {
+            self.schedule.has_changes |= saving.enter(series);
+            has_base = (series.first.is_none() && saving.has_base()).then_some(series.number);
         }
         let mut through = Time(0);
         if self.hold.is_empty() {
@@ -228,10 +240,7 @@ impl<C: Cluster> Coordinator<C> {
         for series in self.root.series.iter_mut().rev() {
             if series.is_open() {
                 series.through = series.through.max(through);
-                if series.first.is_none()
-                    && is_base_read(series)
-                    && series.consistent <= series.last.end
-                {
+                if has_base == Some(series.number) {
                     tracing::info!(volume = %self.root.base.volume, "backup base complete");
                     (series.first, series.from) = (Some(series.last), earliest);
                     self.tail.surveyed = Time(0);
@@ -258,16 +267,18 @@ impl<C: Cluster> Coordinator<C> {
         let is_usable = |series: &&Series| series.is_open() && series.first.is_some();
         let Some(series) = self.root.series.iter().rfind(is_usable) else { return };
         let Series { number, last, committed, .. } = *series;
-        let snapshot = Snapshot { series: number, point: last, time: self.now, committed };
+        let (time, replay) = (self.now, series.replay());
+        let snapshot = Snapshot { series: number, point: last, time, committed, replay };
         let due = self.snapshot_requests.extract_if(.., |_, requested| self.observed > *requested);
         self.root.snapshots.extend(due.map(|(name, _)| (name, snapshot)));
     }
 
     /// Begins a base: at first, after a gap, or in place of a damaged one.
     fn begin_series(&mut self) {
-        let is_broken = self.tail.tailer.is_none();
+        let is_broken = self.tail.buffer.position.is_none();
         let durable = self.tail.reader.durable;
         if is_broken && self.hold.is_empty() {
+            self.saving = None;
             self.root
                 .series
                 .iter_mut()
@@ -289,29 +300,31 @@ impl<C: Cluster> Coordinator<C> {
                 // A number is left out, so that no reader takes the next objects for a continuation (rule B18).
                 self.root.base.next_log += 1;
                 let (watermark, next_log) = (self.tail.reader.watermark, self.root.base.next_log);
-                self.tail.tailer = Some(Tailer::new(durable, watermark));
+                self.tail.buffer.begin(durable, watermark);
                 self.sealed =
                     Point { record: durable.start, end: durable.end, watermark, groups, next_log };
                 self.sealed
             }
         };
-        let unread = Group { unread: Some(Unread(PageKey::MIN)), ..Group::default() };
+        let (begun, base_groups) = (self.first_unused_name(), start.groups);
         let series = Series {
             number: previous.map_or(1, |series| series.number + 1),
             cut: start,
             last: start,
             committed: previous.map_or(Time(0), |series| series.committed),
-            groups: vec![unread; start.groups as usize],
+            saves: Some(SaveTable { begun, base_groups, replay: start, ..SaveTable::default() }),
             ..Series::default()
         };
         for unfinished in self.root.series.iter_mut().filter(|series| series.first.is_none()) {
             unfinished.closed = unfinished.closed.or(Some(self.steady));
         }
+        self.saving = Some(self.saving_of(&series, Saves::default()));
         self.root.series.push(series);
         self.wants_base = false;
     }
-}
 
-fn is_base_read(series: &Series) -> bool {
-    series.groups.iter().all(|group| group.unread.is_none())
+    pub(super) fn saving_of(&self, series: &Series, saves: Saves) -> Saving {
+        let lot = (self.root.base.volume.0 % u128::from(u16::MAX)) as usize;
+        Saving::new(series, saves, (self.schedule.encrypts, lot), self.steady)
+    }
 }

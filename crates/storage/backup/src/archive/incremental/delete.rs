@@ -11,6 +11,7 @@ use serde::Deserialize;
 use types::{ClusterId, VolumeId};
 
 use super::collect::Collect;
+use super::collect_saves::Swept;
 use crate::archive::archiver::claim;
 use crate::bucket::{Bucket, Location, read};
 use crate::format::FormatError;
@@ -128,7 +129,8 @@ pub fn delete_backup(
         remove_folder(objects, report)?;
         history::forget_unused(bucket, volume)?;
     } else {
-        let collect = Collect { root: Arc::new(root), unfinished: u64::MAX };
+        let (root, swept) = (Arc::new(root), Swept::new());
+        let mut collect = Collect { root, unfinished: u64::MAX, swept };
         // One round deletes only so much. What is pinned would be left every time.
         while collect.run(objects, now)? && last_renewal(bucket, volume, now)?.is_none() {}
     }
@@ -172,6 +174,11 @@ fn remove_folder(objects: Objects<'_>, report: &dyn Fn(usize)) -> anyhow::Result
             match inner {
                 None => keys.push(path),
                 Some(inner) if path == Kind::Index.of(volume) => indexes = inner,
+                Some(groups) if path == Kind::Pages.of(volume) => {
+                    for folder in groups.iter().map(|group| format!("{path}/{group}")) {
+                        bucket.visit(&folder, &mut |name| keys.push(format!("{folder}/{name}")))?;
+                    }
+                }
                 Some(inner) => keys.extend(inner.iter().map(|name| format!("{path}/{name}"))),
             }
         }

@@ -2,21 +2,26 @@
 //!
 //! An object stays until all before it are uploaded too: only then does the next generation find it (rule B18).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use types::Lsn;
+use types::{GroupId, Lsn};
 
+use super::batches::{Batches, Sealed};
 use super::space::{Share, Space, Stash};
 use crate::archive::tail::Tail;
 use crate::engine::Engine;
+use crate::format::batch_log::BatchLog;
 use crate::format::envelope;
-use crate::format::log::LogObject;
 use crate::format::log_table::{LogRef, Point};
+use crate::layers::log::records;
 use crate::source::Cluster;
 use crate::time::Time;
+
+/// Batches of this size on average are stored as they are. Smaller ones are mostly headers, or repeat each other.
+const LARGE_BATCH_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Upload {
@@ -30,8 +35,12 @@ pub(super) struct Held {
     pub log: LogRef,
     /// The latest survey that the log up to its end covers.
     pub observed: Time,
+    /// Each group that has parts in it, and where they end at the latest.
+    pub groups: BTreeMap<GroupId, Lsn>,
     stash: Arc<Stash>,
     upload: Upload,
+    /// Whether it is stored as records. That does not change once an upload may have succeeded.
+    as_records: Option<bool>,
 }
 
 /// What [`Hold::fill`] has found.
@@ -53,15 +62,17 @@ pub(super) struct Hold {
     pub bytes: u64,
 }
 
-/// Compresses an object, and notes in `log` what its name says of its content.
-fn pack(object: LogObject, engine: Engine, log: &mut LogRef) -> Bytes {
-    let times = object.records.iter().filter_map(|record| engine.time_of(record, object.archived));
-    log.committed = times.max().map_or(Time(0), |time| time.max(Time(1)));
-    let content = object.encode();
+/// Packs an object whose latest commit has this time, and notes in `log` what its name says of its content.
+fn pack(object: BatchLog, committed: Option<Time>, log: &mut LogRef) -> Bytes {
+    let committed = committed.map(|time| Engine::trusted(time, object.archived));
+    log.committed = committed.map_or(Time(0), |time| time.max(Time(1)));
+    let (content, batches) = (object.encode(), object.batches.len());
     drop(object);
-    let packed = envelope::pack(&content).into_boxed_slice();
+    let is_large = content.len() >= batches * LARGE_BATCH_BYTES;
+    let packed =
+        if is_large { envelope::pack_compressed(&content) } else { envelope::pack(&content) };
     (log.bytes, log.stored) = (content.len() as u64, packed.len() as u64);
-    packed.into()
+    packed.into_boxed_slice().into()
 }
 
 impl Hold {
@@ -74,42 +85,44 @@ impl Hold {
     }
 
     /// Reads the next records into the tail's buffer, up to `bytes_max` or what the node can spare.
-    pub fn fill(&mut self, tail: &mut Tail<impl Cluster>, bytes_max: usize) -> Filled {
+    pub fn fill(&mut self, tail: &mut Tail<impl Cluster, Batches>, bytes_max: usize) -> Filled {
         let bytes_max = self.share.grow(bytes_max);
         let is_intact = tail.fill(bytes_max);
-        self.share.set(tail.buffer_bytes);
-        Filled { is_full: tail.buffer_bytes >= bytes_max, is_intact }
+        self.share.set(tail.buffer.bytes());
+        Filled { is_full: tail.buffer.bytes() >= bytes_max, is_intact }
     }
 
     /// Makes the tail's buffer the object after `sealed`, and moves that to its end. It is at least `earliest` by now:
     /// a clock that was set back must not make commits look older than they are.
     pub fn seal(
         &mut self,
-        (tail, sealed): (&mut Tail<impl Cluster>, &mut Point),
-        (engine, generation): (Engine, u64),
+        (tail, sealed): (&mut Tail<impl Cluster, Batches>, &mut Point),
+        generation: u64,
         earliest: Time,
     ) {
-        let Some(tailer) = tail.tailer.as_ref().filter(|_| !tail.buffer.is_empty()) else { return };
+        let Some((last, content)) = tail.buffer.position.zip(tail.buffer.seal()) else { return };
+        let Sealed { after, batches, groups, committed } = content;
         let point = Point {
-            record: tailer.position.start,
-            end: tailer.position.end,
-            watermark: tailer.watermark.max(sealed.watermark),
+            record: last.start,
+            end: last.end,
+            watermark: tail.buffer.watermark.max(sealed.watermark),
             groups: tail.reader.groups().max(sealed.groups),
             next_log: sealed.next_log + 1,
         };
-        let (records, now) = (std::mem::take(&mut tail.buffer), tail.reader.cluster.now());
-        tail.buffer_bytes = 0;
-        let (after, archived) = (std::mem::replace(sealed, point).span(), now.max(earliest));
+        *sealed = point;
+        let now = tail.reader.cluster.now();
+        let (watermark, archived) = (point.watermark, now.max(earliest));
         let mut log = LogRef { generation, point, ..LogRef::default() };
-        let object = LogObject { after, watermark: point.watermark, archived, records };
-        let content = pack(object, engine, &mut log);
+        let object = BatchLog { after, end: last.end, watermark, archived, batches };
+        let content = pack(object, committed, &mut log);
         tail.coverage.committed = tail.coverage.committed.max(log.committed);
         log.through = tail.coverage.through(point.end, now);
 
         let stash = Arc::new(self.place(content));
         self.bytes += log.stored;
         let observed = tail.coverage.observed;
-        self.queue.push_back(Held { log, observed, stash, upload: Upload::Waiting });
+        let (upload, as_records) = (Upload::Waiting, None);
+        self.queue.push_back(Held { log, observed, groups, stash, upload, as_records });
     }
 
     /// Stashes the newest object.
@@ -136,11 +149,11 @@ impl Hold {
         self.problem.is_none()
     }
 
-    /// The oldest object that nobody uploads.
-    pub fn begin_upload(&mut self) -> Option<(LogRef, Arc<Stash>)> {
+    /// The oldest object that nobody uploads, and whether it is to be stored as records, as formats before 3 have it.
+    pub fn begin_upload(&mut self, as_records: bool) -> Option<(LogRef, Arc<Stash>, bool)> {
         let held = self.queue.iter_mut().find(|held| held.upload == Upload::Waiting)?;
         held.upload = Upload::Running;
-        Some((held.log, Arc::clone(&held.stash)))
+        Some((held.log, Arc::clone(&held.stash), *held.as_records.get_or_insert(as_records)))
     }
 
     pub fn end_upload(&mut self, number: u64, is_stored: bool) {
@@ -171,18 +184,22 @@ impl Hold {
         (engine, generation): (Engine, u64),
     ) -> anyhow::Result<Point> {
         let oldest = self.queue.front_mut().context("no log is held")?;
-        let mut object = LogObject::decode(envelope::unpack(&oldest.stash.read()?)?)?;
-        let known = object.records.partition_point(|record| record.span.end <= end.end);
-        let before = object.records.drain(..known).next_back();
+        let mut object = BatchLog::decode(envelope::unpack(&oldest.stash.read()?)?)?;
+        let mut later = records(&object)?.records;
+        let known = later.partition_point(|record| record.span.end <= end.end);
+        let before = later.drain(..known).next_back();
         ensure!(
             before.map_or(object.after, |record| record.span).end == end.end,
             "the held log does not go on from LSN {}",
             end.end
         );
+        let times = later.iter().filter_map(|record| engine.time_of(record, object.archived));
+        let committed = times.max();
+        object.batches.retain(|(upto, _)| *upto > end.end);
         (object.after, object.watermark) = (end.span(), object.watermark.max(end.watermark));
         self.bytes -= oldest.log.stored;
         oldest.stash =
-            Arc::new(Stash::excess(&self.share.space, pack(object, engine, &mut oldest.log)));
+            Arc::new(Stash::excess(&self.share.space, pack(object, committed, &mut oldest.log)));
         self.bytes += oldest.log.stored;
 
         for held in &mut self.queue {
@@ -193,6 +210,7 @@ impl Hold {
                 ..held.log.point
             };
             (held.log.point, held.log.generation, held.upload) = (end, generation, Upload::Waiting);
+            held.as_records = None;
         }
         Ok(end)
     }

@@ -1,19 +1,21 @@
-//! The archiver of format 2. It is public only for the crate's simulation.
+//! The archiver of format 3. It is public only for the crate's simulation.
 //!
 //! A [`Coordinator`] follows the log and makes every decision, but never waits for the bucket. It hands out [`Task`]s,
 //! which share nothing with it and may run at once, and takes their results in any order.
 //!
-//! Reading order: `tuning`, `coordinator` (the log, and what is restorable), `start`, `space` and `hold` (log that
-//! waits), `standby`, `schedule` (which task is due, and its result), `task` and `job`; then the tasks `cut` (with `dense`), `compact` and `collect` (with `staged`).
+//! Reading order: `tuning`, `batches` (the next log object), `space` and `hold` (log that waits), `coordinator` (the log,
+//! and what is restorable), `start`, `standby`, `saving` (which group is due), `schedule` (which task is due, and its
+//! result), `task`; then the tasks `job` (a save), `paging` and `collect` (with `collect_saves` and `staged`).
 
+mod batches;
 mod collect;
-mod compact;
+mod collect_saves;
 mod coordinator;
-mod cut;
 pub(super) mod delete;
-mod dense;
 mod hold;
 mod job;
+mod paging;
+mod saving;
 mod schedule;
 mod space;
 mod staged;
@@ -23,7 +25,7 @@ mod task;
 mod tuning;
 
 pub use coordinator::{Coordinator, Counters};
-pub use job::{Job, Receipt};
+pub use job::{Job, JobState, Saved, Unfinished};
 pub(super) use space::HeldLogLost;
 pub use space::Space;
 pub use standby::Standby;

@@ -4,34 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use types::GroupId;
-
 use super::collect::Collect;
-use super::compact::{self, Compact, CompactDone};
+use super::collect_saves::Swept;
 use super::coordinator::Coordinator;
-use super::cut::{Cut, CutDone};
+use super::job::Job;
+use super::paging::Paging;
+use super::saving::{Due, Outlook, Saving};
 use super::space::HeldLogLost;
 use super::start::describe;
 use super::task::{Done, Lane, Outcome, Polled, Publish, Task, Work};
 use super::tuning::{
-    IDLE_EVERY, POLL_DIRECTORY_EVERY, QUIET_AFTER, REQUEST_WAITS, RETRY_AFTER, RETRY_AFTER_MAX,
-    UNCUT_OBJECTS_MAX, UPLOADS_MAX,
+    IDLE_EVERY, POLL_DIRECTORY_EVERY, REQUEST_WAITS, RETRY_AFTER, RETRY_AFTER_MAX,
+    UNINDEXED_OBJECTS_MAX, UPLOADS_MAX,
 };
 use crate::bucket::Bucket;
-use crate::format::id::{Id, Kind};
+use crate::format::id::Id;
 use crate::format::root::Root;
-use crate::format::series::{Group, Series};
-use crate::layers::log::unlisted_keys;
+use crate::format::save::GroupFolder;
+use crate::format::series::Series;
 use crate::layers::objects::{Names, Superseded, is_damage};
 use crate::source::Cluster;
 use crate::time::Time;
 
-/// Log objects up to this size are kept until they are cut, which saves a request for each; and the size of them all.
-const CACHED_BYTES_MAX: usize = 16 << 10;
-const CACHE_BYTES_MAX: usize = 256 << 10;
-/// The most log objects that one cut reads.
-const CUT_OBJECTS_MAX: u64 = 1024;
+/// An entry for a save is several times as long as one for a log object.
+const LOG_ENTRIES_PER_SAVE: usize = 4;
 
 /// A lane whose last task has failed.
 struct Failure {
@@ -48,24 +44,20 @@ pub(super) struct Schedule {
     /// Whether the next index has something that readers should see soon.
     pub has_changes: bool,
     pub wants_poll: bool,
+    url: String,
     is_directory: bool,
-    encrypts: bool,
+    pub encrypts: bool,
     next_task: u64,
     running: BTreeMap<u64, Lane>,
     failed: BTreeMap<Lane, Failure>,
     polled: Time,
     /// The snapshots that are marked as taken.
     marked: BTreeSet<String>,
-    cached: BTreeMap<String, Bytes>,
-    /// Groups take turns.
-    next_group: usize,
-    /// The group of each compaction that runs, and how many may.
-    compacting: BTreeMap<u64, usize>,
-    pub compactions_max: usize,
     /// The next collection, and when its grace period began.
     garbage: Option<(Collect, Time)>,
     /// What the index of the last one named, unless it has left something.
     collected: Vec<u64>,
+    swept: Swept,
 }
 
 impl Schedule {
@@ -75,6 +67,7 @@ impl Schedule {
             unfinished: Names::first_of(1),
             has_changes: false,
             wants_poll: true,
+            url: bucket.to_string(),
             is_directory: bucket.is_directory(),
             encrypts: bucket.encrypts(),
             next_task: 1,
@@ -82,12 +75,9 @@ impl Schedule {
             failed: BTreeMap::new(),
             polled: root.base.steady,
             marked: BTreeSet::new(),
-            cached: BTreeMap::new(),
-            next_group: 0,
-            compacting: BTreeMap::new(),
-            compactions_max: 1,
             garbage: None,
             collected: Vec::new(),
+            swept: Swept::new(),
         }
     }
 
@@ -109,7 +99,7 @@ impl Schedule {
     fn is_free(&self, lane: Lane, steady: Time) -> bool {
         let limit = match lane {
             Lane::Upload => UPLOADS_MAX,
-            Lane::Compact if !self.failed.contains_key(&lane) => self.compactions_max,
+            Lane::Save => usize::MAX,
             _ => 1,
         };
         self.running.values().filter(|running| **running == lane).count() < limit
@@ -142,7 +132,9 @@ fn references(root: &Root) -> Vec<u64> {
     let mut references: Vec<u64> = images.map(|image| image.log.end).collect();
     references.push(root.base.generation);
     for series in &root.series {
-        references.extend([series.log().start, series.cut.next_log]);
+        let first = series.first.map_or(0, |first| first.end.0);
+        references.extend([series.number, series.log_start().next_log, first]);
+        references.push(series.is_retained().into());
         references.extend(root.snapshot_points(series).map(|point| point.end.0));
         for era in series.groups.iter().flat_map(|group| &group.eras) {
             references.extend([era.manifest.number, u64::from(series.retains(era))]);
@@ -155,19 +147,20 @@ impl<C: Cluster> Coordinator<C> {
     /// A task that is due, if any.
     pub fn next_task(&mut self) -> Option<Task> {
         let lanes =
-            [Lane::Upload, Lane::Publish, Lane::Poll, Lane::Cut, Lane::Compact, Lane::Collect];
+            [Lane::Upload, Lane::Publish, Lane::Poll, Lane::Save, Lane::Page, Lane::Collect];
         for lane in lanes {
             if !self.schedule.is_free(lane, self.steady) {
                 continue;
             }
             let work = match lane {
                 Lane::Upload => {
-                    self.hold.begin_upload().map(|(log, stash)| Work::Upload(log, stash))
+                    let upload = self.hold.begin_upload(!self.root.has_saves());
+                    upload.map(|(log, stash, as_records)| Work::Upload(log, stash, as_records))
                 }
                 Lane::Publish => self.publish(),
                 Lane::Poll => self.poll(),
-                Lane::Cut => self.cut(),
-                Lane::Compact => self.compact(),
+                Lane::Save => self.save(),
+                Lane::Page => self.page().map(Work::Page),
                 Lane::Collect => self.collect(),
             };
             let Some(work) = work else {
@@ -181,15 +174,7 @@ impl<C: Cluster> Coordinator<C> {
             self.schedule.next_task += 1;
             self.schedule.running.insert(number, lane);
             let (volume, generation) = (self.root.base.volume, self.root.base.generation);
-            return Some(Task {
-                lane,
-                number,
-                volume,
-                generation,
-                tuning: self.tuning,
-                now: self.now,
-                work,
-            });
+            return Some(Task { lane, number, volume, generation, now: self.now, work });
         }
         None
     }
@@ -213,7 +198,7 @@ impl<C: Cluster> Coordinator<C> {
         let is_due = is_answered
             || schedule.has_changes
             || steady.since(published.base.steady) >= self.tuning.index_every()
-            || self.root.base.next_log - published.base.next_log >= 2 * UNCUT_OBJECTS_MAX
+            || self.root.base.next_log - published.base.next_log >= UNINDEXED_OBJECTS_MAX
             || !looks_the_same(&self.root, published);
         if !is_due {
             return None;
@@ -224,9 +209,11 @@ impl<C: Cluster> Coordinator<C> {
         self.root.expire(self.now, elapsed, self.tuning.retention);
         self.root.number += 1;
         let names = snapshot_names(&self.root);
-        let writes_layers = |lane: &Lane| matches!(lane, Lane::Cut | Lane::Compact);
-        let oldest = schedule.running.iter().find(|(_, lane)| writes_layers(lane));
-        let oldest = oldest.map_or(schedule.next_task, |(number, _)| *number);
+        let names_objects = |lane: &Lane| matches!(lane, Lane::Save | Lane::Page);
+        let running = schedule.running.iter().find(|(_, lane)| names_objects(lane));
+        let waiting = self.saving.as_ref().and_then(Saving::oldest_task);
+        let tasks = running.map(|(number, _)| *number).into_iter().chain(waiting);
+        let oldest = tasks.fold(schedule.next_task, u64::min);
         Some(Work::Publish(Publish {
             root: Arc::new(self.root.clone()),
             unfinished: Names::first_of(oldest),
@@ -245,59 +232,58 @@ impl<C: Cluster> Coordinator<C> {
         Some(Work::Poll(snapshot_names(&self.root)))
     }
 
-    fn cut(&mut self) -> Option<Work> {
-        let (root, tuning) = (&self.root, self.tuning);
-        let series = root.series.last().filter(|series| series.is_open() && !self.wants_base)?;
-        let (from, end) = (series.cut.next_log, series.last.next_log);
-        let uncut = || root.log.recent.iter().filter(|log| log.number() >= from);
-        let bytes: u64 = uncut().map(|log| log.bytes).sum();
-        let is_awaited = |group: &Group| compact::wants_new_era(group, tuning);
-        let is_worth_it = bytes >= tuning.cut_bytes / 8 || series.groups.iter().any(is_awaited);
-        let is_due = from < root.log.first
-            || bytes >= tuning.cut_bytes
-            || end - from >= UNCUT_OBJECTS_MAX
-            // Log that has expired is kept until it is cut.
-            || series.first.is_some_and(|first| first.next_log > from)
-            || (is_worth_it && self.steady.since(self.written) >= QUIET_AFTER);
-        if from == end || !is_due {
-            return None;
+    /// The lowest name that the next task or a later one gives an object.
+    pub(super) fn first_unused_name(&self) -> Id {
+        Id {
+            generation: self.root.base.generation,
+            number: Names::first_of(self.schedule.next_task),
         }
-        let mut keys = unlisted_keys(root, from..end.min(from + CUT_OBJECTS_MAX));
-        let folder = Kind::Log.of(root.base.volume);
-        let listed = uncut().take_while(|log| log.number() < from + CUT_OBJECTS_MAX);
-        keys.extend(listed.map(|log| (format!("{folder}/{}", log.entry()), log.bytes)));
-        // They are downloaded at once.
-        let mut left = tuning.cut_bytes;
-        keys.retain(|(_, bytes)| {
-            let is_needed = left > 0;
-            left = left.saturating_sub(*bytes);
-            is_needed
-        });
-        let page = root.log.recent.get(..tuning.page_entries);
-        let page =
-            page.filter(|page| page.iter().all(|log| log.number() < from)).unwrap_or_default();
-        let cached = self.schedule.cached.clone();
-        Some(Work::Cut(Cut {
-            series: series.number,
-            from: series.cut,
-            keys,
-            cached,
-            page: page.to_vec(),
-        }))
     }
 
-    fn compact(&mut self) -> Option<Work> {
-        let series =
-            self.root.series.last().filter(|series| series.is_open() && !self.wants_base)?;
-        let (schedule, count, cut) = (&mut self.schedule, series.groups.len(), series.cut.end);
-        let mut turns = (0..count).map(|turn| (schedule.next_group + turn) % count);
-        let at = turns.find(|at| {
-            !schedule.compacting.values().any(|busy| busy == at)
-                && compact::is_due(&series.groups[*at], cut, schedule.encrypts, self.tuning)
-        })?;
-        schedule.next_group = at + 1;
-        schedule.compacting.insert(schedule.next_task, at);
-        Some(Work::Compact(Compact::new(series, at)))
+    fn save(&mut self) -> Option<Work> {
+        let (reaches_bucket, number) = (self.reaches_bucket(), self.schedule.next_task);
+        let saving = self.saving.as_mut().filter(|_| !self.wants_base)?;
+        if !reaches_bucket {
+            saving.forget_troubles();
+            return None;
+        }
+        let outlook = Outlook {
+            series: self.root.series.last()?,
+            surveys: &self.tail.surveys,
+            durable: self.surveyed_after,
+            now: self.steady,
+            written: self.written,
+            save_bytes: self.tuning.save_bytes,
+        };
+        let Due { survey, member, previous, through, uploaded } = saving.begin(&outlook, number)?;
+        let job = Job {
+            url: self.schedule.url.clone(),
+            encrypts: self.schedule.encrypts,
+            folder: GroupFolder { volume: self.root.base.volume, group: survey.group.0 },
+            generation: self.root.base.generation,
+            number,
+            series: saving.series,
+            previous: previous.map(|save| save.id),
+            through,
+            epoch: survey.history.last_epoch().0,
+            complete_to: survey.complete.min(through.end),
+            part_bytes: self.tuning.part_bytes,
+            is_first: true,
+        };
+        Some(Work::Save(Box::new((job, member.clone())), uploaded))
+    }
+
+    fn page(&self) -> Option<Paging> {
+        if let Some(logs) = self.root.log.recent.get(..self.tuning.page_entries) {
+            return Some(Paging::Log(logs.to_vec()));
+        }
+        let (saving, table) = (self.saving.as_ref()?, self.root.series.last()?.saves.as_ref()?);
+        if table.recent.len() < self.tuning.page_entries.div_ceil(LOG_ENTRIES_PER_SAVE) {
+            return None;
+        }
+        let (entries, newest) = (table.recent.clone(), saving.newest());
+        let is_due = table.unsummarized + entries.len() as u64 >= newest.len() as u64;
+        Some(Paging::Saves { series: saving.series, entries, summary: is_due.then_some(newest) })
     }
 
     fn collect(&mut self) -> Option<Work> {
@@ -308,7 +294,8 @@ impl<C: Cluster> Coordinator<C> {
                 return None;
             }
             let (root, unfinished) = (Arc::clone(&schedule.published), schedule.unfinished);
-            schedule.garbage = Some((Collect { root, unfinished }, self.steady));
+            let swept = std::mem::take(&mut schedule.swept);
+            schedule.garbage = Some((Collect { root, unfinished, swept }, self.steady));
             schedule.collected = named;
         }
         let (collect, since) = schedule.garbage.as_ref()?;
@@ -324,17 +311,14 @@ impl<C: Cluster> Coordinator<C> {
     /// When a later generation exists, or held log is lost. The generation is then over.
     pub fn finish(&mut self, Done { lane, number, subject, outcome }: Done) -> anyhow::Result<()> {
         self.schedule.running.remove(&number);
-        self.schedule.compacting.remove(&number);
         if let (Lane::Upload, Some(log)) = (lane, subject) {
             self.hold.end_upload(log, outcome.is_ok());
         }
         let error = match outcome {
             Ok((outcome, uploaded)) => {
                 self.counters.uploaded_bytes += uploaded;
-                if !matches!(outcome, Outcome::GivenUp) {
-                    self.schedule.failed.remove(&lane);
-                }
-                self.take(outcome);
+                self.schedule.failed.remove(&lane);
+                self.take(number, outcome);
                 self.advance();
                 return Ok(());
             }
@@ -351,11 +335,9 @@ impl<C: Cluster> Coordinator<C> {
             Lane::Collect if is_damage(&error) => {
                 (self.schedule.garbage, self.schedule.collected) = (None, Vec::new());
             }
-            Lane::Cut | Lane::Compact
-                if is_damage(&error) && self.newest_series(subject).is_some() =>
-            {
-                tracing::error!(%volume, error = why, "the backup is damaged; taking a new base");
-                self.wants_base = true;
+            Lane::Save => {
+                self.take_failed_save((number, subject), &error);
+                return Ok(());
             }
             _ => {}
         }
@@ -364,7 +346,7 @@ impl<C: Cluster> Coordinator<C> {
         }
         let pause_max = match lane {
             Lane::Upload | Lane::Publish | Lane::Poll => RETRY_AFTER,
-            Lane::Cut | Lane::Compact => RETRY_AFTER_MAX,
+            Lane::Save | Lane::Page => RETRY_AFTER_MAX,
             Lane::Collect => self.tuning.grace,
         };
         let last = self.schedule.failed.get(&lane);
@@ -374,29 +356,38 @@ impl<C: Cluster> Coordinator<C> {
         Ok(())
     }
 
-    /// The series with this number, unless another has been begun since.
-    fn newest_series(&mut self, number: Option<u64>) -> Option<&mut Series> {
-        self.root.series.last_mut().filter(|series| Some(series.number) == number)
+    /// Only its own group waits for the next try.
+    fn take_failed_save(&mut self, (task, series): (u64, Option<u64>), error: &anyhow::Error) {
+        let (volume, why) = (self.root.base.volume, format!("{error:#}"));
+        self.counters.errors += 1;
+        let saving = self.saving.as_mut().filter(|saving| Some(saving.series) == series);
+        let Some(saving) = saving else { return };
+        if is_damage(error) {
+            tracing::error!(%volume, error = why, "the backup is damaged; taking a new base");
+            self.wants_base = true;
+        }
+        if let Some(error) = saving.end(task, Err(why), self.steady) {
+            tracing::warn!(%volume, error, "a step of the backup failed; retrying");
+        }
     }
 
-    fn take(&mut self, outcome: Outcome) {
+    fn take(&mut self, task: u64, outcome: Outcome) {
         let schedule = &mut self.schedule;
         match outcome {
-            Outcome::Uploaded(key, object) => {
-                let cached: usize = schedule.cached.values().map(Bytes::len).sum();
-                if object.len() <= CACHED_BYTES_MAX && cached + object.len() <= CACHE_BYTES_MAX {
-                    schedule.cached.insert(key, object);
-                }
-            }
+            Outcome::Uploaded => {}
             Outcome::Published(Publish { root, unfinished, .. }) => {
                 schedule.marked = snapshot_names(&root);
                 (schedule.published, schedule.unfinished) = (root, unfinished);
             }
             Outcome::Polled(polled) => self.take_requests(polled),
-            Outcome::Cut(done) => self.take_cut(done),
-            Outcome::Compacted(done) => self.take_compaction(done),
-            Outcome::GivenUp => self.counters.errors += 1,
-            Outcome::Collected(is_left) => {
+            Outcome::Saved(saved) => {
+                if let Some(saving) = &mut self.saving {
+                    saving.end(task, Ok(saved), self.steady);
+                }
+            }
+            Outcome::Paged(paged) => paged.enter(&mut self.root),
+            Outcome::Collected(is_left, swept) => {
+                schedule.swept = swept;
                 schedule.garbage = None;
                 if is_left {
                     schedule.collected.clear();
@@ -417,34 +408,5 @@ impl<C: Cluster> Coordinator<C> {
                 seen
             });
         }
-    }
-
-    fn take_cut(&mut self, CutDone { series, to, runs, page }: CutDone) {
-        if let Some(page) = page {
-            self.root.log.recent.retain(|log| !page.numbers.contains(&log.number()));
-            self.root.log.pages.push(page);
-        }
-        self.schedule.cached.retain(|key, _| {
-            key.rsplit('/').next().and_then(Id::parse).is_some_and(|id| id.number >= to.next_log)
-        });
-        let Some(series) = self.newest_series(Some(series)) else { return };
-        series.cut = to;
-        for (GroupId(group), run) in runs {
-            let group = group as usize;
-            series.groups.resize_with(series.groups.len().max(group + 1), Group::default);
-            series.groups[group].fresh.push(run);
-        }
-        self.schedule.has_changes = true;
-    }
-
-    fn take_compaction(&mut self, done: CompactDone) {
-        let Some(series) = self.newest_series(Some(done.series)) else { return };
-        series.consistent = series.consistent.max(done.consistent);
-        let group = &mut series.groups[done.id as usize];
-        group.fresh.drain(..done.absorbed);
-        group.eras.pop();
-        group.eras.extend(done.eras.into_iter().filter(|era| era.from < era.to));
-        (group.unread, group.summary) = (done.unread, done.summary);
-        self.schedule.has_changes = true;
     }
 }

@@ -14,7 +14,7 @@ use encryption::Key;
 /// The node's own data comes first: the files leave a tenth of its disk free, within these bounds.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 const FREE_BYTES_ENOUGH: u64 = 4 << 30;
-/// Records that all volumes together have read for their next log objects, and what each may have in any case.
+/// Batches that all volumes together have read for their next log objects, and what each may have in any case.
 const BUFFERS_BYTES_MAX: usize = 4 << 20;
 const BUFFER_BYTES_MIN: usize = 256 << 10;
 
@@ -81,7 +81,7 @@ impl Space {
     }
 }
 
-/// One volume's share of the memory for records that are not in a log object yet.
+/// One volume's share of the memory for batches that are not in a log object yet.
 pub(super) struct Share {
     pub space: Arc<Space>,
     bytes: usize,

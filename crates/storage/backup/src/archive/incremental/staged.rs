@@ -43,7 +43,8 @@ fn visit(dir: &Path, entry: &fs::DirEntry, generation: u64) -> io::Result<()> {
     }
     let name = entry.file_name();
     let Some(object) = name.to_str().and_then(staged_object) else { return Ok(()) };
-    let is_archivers = OF_ARCHIVERS.iter().any(|folder| dir.ends_with(folder));
+    let is_archivers = OF_ARCHIVERS.iter().any(|folder| dir.ends_with(folder))
+        || dir.parent().is_some_and(|groups| groups.ends_with("pages"));
     let is_abandoned = is_archivers
         && Id::parse(object).is_some_and(|id| id.generation < generation)
         || entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER);

@@ -3,23 +3,23 @@
 
 use std::sync::Arc;
 
-use types::Lsn;
+use types::{Lsn, Span};
 
+use super::batches::Batches;
 use super::coordinator::Coordinator;
 use super::hold::Hold;
 use super::space::Space;
 use super::tuning::{FLUSH_EVERY, Tuning};
 use crate::archive::archiver::SURVEY_EVERY;
-use crate::archive::tail::Tail;
+use crate::archive::tail::{Buffer as _, Tail};
 use crate::engine::Engine;
 use crate::format::log_table::Point;
-use crate::source::{Cluster, Reader, Tailer};
+use crate::source::{Cluster, Reader};
 use crate::time::Time;
 
 /// See the module's description.
 pub struct Standby<C> {
-    tail: Tail<C>,
-    engine: Engine,
+    tail: Tail<C, Batches>,
     tuning: Tuning,
     hold: Hold,
     /// Where the held objects begin and end. They get their numbers when a generation takes them.
@@ -43,19 +43,9 @@ impl<C: Cluster> Standby<C> {
         tuning: Tuning,
         space: Arc<Space>,
     ) -> anyhow::Result<Self> {
-        let (now, tail) = (cluster.now(), Tail::new(Reader::new(cluster)?, None));
+        let (now, tail) = (cluster.now(), Tail::new(Reader::new(cluster)?, Batches::new(engine)));
         let (hold, from, sealed) = (Hold::new(space), Lsn::ZERO, Point::default());
-        Ok(Standby {
-            tail,
-            engine,
-            tuning,
-            hold,
-            from,
-            sealed,
-            begun: None,
-            flushed: now,
-            latest: now,
-        })
+        Ok(Standby { tail, tuning, hold, from, sealed, begun: None, flushed: now, latest: now })
     }
 
     /// As [`Coordinator::set_received_before`].
@@ -65,7 +55,7 @@ impl<C: Cluster> Standby<C> {
 
     /// The position from which it has the log, unless it cannot follow that any more.
     pub fn held_from(&self) -> Option<Lsn> {
-        let position = self.tail.tailer.as_ref().filter(|_| self.hold.problem.is_none())?.position;
+        let position = self.tail.buffer.position.filter(|_| self.hold.problem.is_none())?;
         // Otherwise it does not know yet whether the nodes still have the next record.
         (position.end > self.from || position.end >= self.tail.reader.durable.end)
             .then_some(self.from)
@@ -93,19 +83,19 @@ impl<C: Cluster> Standby<C> {
         if !self.hold.make_room() {
             return false;
         }
-        let filled = self.hold.fill(&mut self.tail, self.tuning.log_object_bytes());
+        let filled = self.hold.fill(&mut self.tail, self.tuning.log_object_bytes);
         if filled.is_full || !filled.is_intact || now.is_due(self.flushed, FLUSH_EVERY) {
             self.flushed = now;
             self.seal();
         }
         if !filled.is_intact {
-            self.tail.tailer = None;
+            self.tail.buffer.end();
         }
         filled.is_full
     }
 
     fn seal(&mut self) {
-        self.hold.seal((&mut self.tail, &mut self.sealed), (self.engine, 0), self.latest);
+        self.hold.seal((&mut self.tail, &mut self.sealed), 0, self.latest);
     }
 
     fn release(&mut self, archived: Lsn) {
@@ -116,12 +106,11 @@ impl<C: Cluster> Standby<C> {
 
     /// Begins where the bucket's log ends, or else at the durable point, unless it has read beyond that.
     fn begin(&mut self, archived: Option<Lsn>) {
-        let position = self.tail.tailer.as_ref().map(|tailer| tailer.position.end);
+        let position = self.tail.buffer.position();
         let start = archived.or(position).unwrap_or(self.tail.reader.durable.end);
         let is_behind = position < Some(start) && self.hold.is_empty();
         if is_behind && start > Lsn::ZERO && self.begun != Some(start) {
-            (self.tail.buffer, self.tail.buffer_bytes) = (Vec::new(), 0);
-            self.tail.tailer = Some(Tailer::after(start));
+            self.tail.buffer.begin(Span { start, end: start }, 0);
             self.sealed = Point { record: start, end: start, ..Point::default() };
             (self.from, self.begun) = (start, Some(start));
         }
@@ -133,7 +122,8 @@ impl<C: Cluster> Coordinator<C> {
     pub fn take_over(&mut self, mut standby: Standby<C>) {
         standby.seal();
         standby.release(self.sealed.end);
-        if self.tail.tailer.is_none() || standby.hold.is_empty() || standby.from > self.sealed.end {
+        let is_broken = self.tail.buffer.position.is_none();
+        if is_broken || standby.hold.is_empty() || standby.from > self.sealed.end {
             return;
         }
         let Standby { mut tail, mut hold, .. } = standby;
@@ -142,7 +132,9 @@ impl<C: Cluster> Coordinator<C> {
             Ok(sealed) => {
                 tracing::info!(%volume, bytes = hold.bytes, "continuing the backup with held log");
                 // If the log has a gap from here on, this finds it again.
-                tail.tailer.get_or_insert_with(|| Tailer::new(sealed.span(), sealed.watermark));
+                if tail.buffer.position.is_none() {
+                    tail.buffer.begin(sealed.span(), sealed.watermark);
+                }
                 tail.surveyed = Time(0);
                 (self.tail, self.hold, self.sealed) = (tail, hold, sealed);
             }
@@ -155,8 +147,8 @@ impl<C: Cluster> Coordinator<C> {
     /// Ends the generation, and keeps the log that it has not archived.
     pub fn into_standby(self) -> Standby<C> {
         let from = self.archived().unwrap_or_default();
-        let Coordinator { tail, engine, tuning, hold, sealed, now, steady, .. } = self;
+        let Coordinator { tail, tuning, hold, sealed, now, steady, .. } = self;
         let latest = now.max(steady);
-        Standby { tail, engine, tuning, hold, from, sealed, begun: None, flushed: now, latest }
+        Standby { tail, tuning, hold, from, sealed, begun: None, flushed: now, latest }
     }
 }

@@ -1,4 +1,4 @@
-//! The start of a generation: its claim, and going on from the newest index in either format (rules B7 and B21).
+//! The start of a generation: its claim, and going on from the newest index in any format (rules B7 and B21).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use types::{Lsn, VolumeId};
 
-use super::compact::summarize;
+use super::batches::Batches;
 use super::coordinator::{Coordinator, Counters};
 use super::hold::Hold;
 use super::schedule::Schedule;
@@ -24,9 +24,9 @@ use crate::format::log::LogObject;
 use crate::format::log_table::{LogTable, Point};
 use crate::format::manifest::{ChunkRef, Manifest};
 use crate::format::root::Root;
-use crate::format::series::{Era, Group, Series};
+use crate::format::series::{Era, Group, Series, Summary};
 use crate::layers::objects::{Away, Names, Objects, Stored, Superseded, is_damage};
-use crate::source::{Cluster, Reader, Tailer};
+use crate::source::{Cluster, Reader};
 use crate::time::Time;
 
 /// What a generation starts with.
@@ -86,13 +86,32 @@ impl<C: Cluster> Coordinator<C> {
 
         let (last, steady) = (root.series.last(), root.base.steady);
         let open = last.filter(|series| series.is_open());
-        let tailer = open.map(|series| Tailer::new(series.last.span(), series.last.watermark));
-        Ok(Coordinator {
-            tail: Tail::new(reader, tailer),
+        let mut batches = Batches::new(start.engine);
+        if let Some(series) = open {
+            batches.begin(series.last.span(), series.last.watermark);
+        }
+        // A base that an earlier format has begun cannot be finished.
+        let wants_base = start.wants_base
+            || open.is_some_and(|open| open.first.is_none() && open.saves.is_none());
+        let (table, mut is_damaged) = (open.and_then(|series| series.saves.as_ref()), false);
+        let saves = match table.map(|table| objects.saves_at(table, Lsn::MAX)).transpose() {
+            Err(error) if is_damage(&error) => {
+                objects.check_claim()?;
+                let error = format!("{error:#}");
+                tracing::error!(%volume, error, "the backup is damaged; taking a new base");
+                is_damaged = true;
+                None
+            }
+            saves => saves?,
+        };
+        let mut coordinator = Coordinator {
+            tail: Tail::new(reader, batches),
             engine: start.engine,
             tuning: start.tuning,
             hold: Hold::new(start.space),
             schedule: Schedule::new(&root, bucket),
+            saving: None,
+            surveyed_after: Lsn::ZERO,
             sealed: last.map(|series| series.last).unwrap_or_default(),
             now,
             steady,
@@ -104,11 +123,15 @@ impl<C: Cluster> Coordinator<C> {
             // The moments since the last index of an idle volume.
             requested: Some((now, steady)),
             snapshot_requests: BTreeMap::new(),
-            wants_base: start.wants_base,
+            wants_base: wants_base || is_damaged,
             verification: None,
             counters: Counters { uploaded_bytes, ..Counters::default() },
             root,
-        })
+        };
+        coordinator.counters.errors += u64::from(is_damaged);
+        let resumed = coordinator.root.series.last().zip(saves);
+        coordinator.saving = resumed.map(|(series, saves)| coordinator.saving_of(series, saves));
+        Ok(coordinator)
     }
 }
 
@@ -147,7 +170,7 @@ fn convert(objects: Objects<'_>, mut index: Index, groups: u32) -> anyhow::Resul
     Ok(Root { base: index, log, series, ..Root::default() })
 }
 
-/// A series whose base is the image's chunks. All of the image's log has yet to be cut.
+/// A series of format 2 whose base is the image's chunks, and which replays all of the image's log.
 fn continuation(
     objects: Objects<'_>,
     index: &Index,
@@ -188,11 +211,14 @@ fn continuation(
     let store = |(id, manifest): (Id, Manifest)| {
         objects.put_json(&objects.key(Kind::Manifests, id), &manifest)?;
         let era = Era { from: Lsn::ZERO, to: Lsn::MAX, manifest: id, stored: manifest.stored() };
-        Ok(Group {
-            eras: vec![era],
-            summary: summarize(&manifest, 0, u32::MAX),
-            ..Group::default()
-        })
+        let chunks = || manifest.chunks.iter();
+        let summary = Summary {
+            base: chunks().map(|chunk| chunk.bytes).sum(),
+            newest: chunks().map(|chunk| chunk.read_point).max().unwrap_or_default(),
+            has_plain_chunks: !encrypted,
+            ..Summary::default()
+        };
+        Ok(Group { eras: vec![era], summary, ..Group::default() })
     };
     let stored_groups = objects.each(named.collect::<anyhow::Result<_>>()?, store)?;
 

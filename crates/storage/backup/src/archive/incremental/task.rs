@@ -3,30 +3,34 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use registry::Member;
 use telemetry::jobs::{BACKUP, Panicked};
 use types::VolumeId;
 
 use super::collect::Collect;
-use super::compact::{Compact, CompactDone};
-use super::cut::{Cut, CutDone};
+use super::collect_saves::Swept;
+use super::job::{Job, Saved};
+use super::paging::{Paged, Paging};
 use super::space::Stash;
-use super::tuning::Tuning;
 use crate::archive::archiver::INDEXES_KEPT;
 use crate::bucket::Bucket;
 use crate::catalog::snapshot_name;
+use crate::format::batch_log::BatchLog;
 use crate::format::envelope;
 use crate::format::id::{Id, Kind};
 use crate::format::keys::Folder;
 use crate::format::log_table::LogRef;
 use crate::format::root::Root;
+use crate::layers::log::records;
 use crate::layers::objects::{Names, Objects, is_damage};
 use crate::source::Cluster;
 use crate::time::Time;
 use crate::verification::Verification;
 
-/// The kinds of tasks. Apart from uploads and compactions, one of each runs at a time.
+/// The kinds of tasks. Apart from uploads and saves, one of each runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Uploads a log object.
@@ -35,10 +39,10 @@ pub enum Lane {
     Publish,
     /// Reads the snapshot requests and the last drill's result.
     Poll,
-    /// Sorts log into runs.
-    Cut,
-    /// Works on one group's chunks and runs.
-    Compact,
+    /// Has a member upload one group's page files.
+    Save,
+    /// Writes a page of one of the index's tables.
+    Page,
     /// Deletes garbage.
     Collect,
 }
@@ -59,26 +63,25 @@ pub(super) struct Polled {
 }
 
 pub(super) enum Work {
-    Upload(LogRef, Arc<Stash>),
+    /// With whether it is stored as records.
+    Upload(LogRef, Arc<Stash>, bool),
     Publish(Publish),
     /// With the snapshots that the index has.
     Poll(BTreeSet<String>),
-    Cut(Cut),
-    Compact(Compact),
+    /// With the bytes that it has uploaded so far.
+    Save(Box<(Job, Member)>, Arc<AtomicU64>),
+    Page(Paging),
     Collect(Collect),
 }
 
 pub(super) enum Outcome {
-    /// With the object's key and bytes.
-    Uploaded(String, Bytes),
+    Uploaded,
     Published(Publish),
     Polled(Polled),
-    Cut(CutDone),
-    Compacted(CompactDone),
-    /// Another node was to run it. Whatever that still writes is garbage.
-    GivenUp,
+    Saved(Saved),
+    Paged(Paged),
     /// With whether garbage is left.
-    Collected(bool),
+    Collected(bool, Swept),
 }
 
 /// See the module's description.
@@ -88,7 +91,6 @@ pub struct Task {
     pub(super) number: u64,
     pub(super) volume: VolumeId,
     pub(super) generation: u64,
-    pub(super) tuning: Tuning,
     pub(super) now: Time,
     pub(super) work: Work,
 }
@@ -113,13 +115,13 @@ impl Task {
     /// The size of its log object, if it is an upload.
     #[must_use]
     pub fn upload_bytes(&self) -> u64 {
-        if let Work::Upload(log, _) = &self.work { log.stored } else { 0 }
+        if let Work::Upload(log, ..) = &self.work { log.stored } else { 0 }
     }
 
     fn subject(&self) -> Option<u64> {
         match &self.work {
-            Work::Upload(log, _) => Some(log.number()),
-            Work::Cut(Cut { series, .. }) | Work::Compact(Compact { series, .. }) => Some(*series),
+            Work::Upload(log, ..) => Some(log.number()),
+            Work::Save(save, _) => Some(save.0.series),
             _ => None,
         }
     }
@@ -135,26 +137,29 @@ impl Task {
         done.unwrap_or_else(|panic| Done { lane, number, subject, outcome: Err(panic.into()) })
     }
 
-    /// Does the work. Only a compaction uses `cluster`.
-    pub fn run(self, bucket: &dyn Bucket, cluster: impl Cluster) -> Done {
+    /// Does the work. Only a save uses `cluster`.
+    pub fn run(self, bucket: &dyn Bucket, mut cluster: impl Cluster) -> Done {
         let subject = self.subject();
-        let Task { lane, number, volume, generation, tuning, now, work } = self;
+        let Task { lane, number, volume, generation, now, work } = self;
         let objects = Objects { bucket, volume, generation: Some(generation) };
         let names = &mut Names::new(generation, number);
         let outcome = match work {
-            Work::Upload(log, stash) => upload(objects, &log, &stash),
+            Work::Upload(log, stash, as_records) => upload(objects, &log, &stash, as_records),
             Work::Publish(index) => {
                 publish(objects, &index).map(|bytes| (Outcome::Published(index), bytes))
             }
             Work::Poll(known) => poll(objects, &known).map(|polled| (Outcome::Polled(polled), 0)),
-            Work::Cut(cut) => {
-                cut.run(objects, names, tuning).map(|(done, bytes)| (Outcome::Cut(done), bytes))
+            Work::Save(save, uploaded) => {
+                let (job, member) = *save;
+                let saved = job.ask((&mut cluster, &member), &uploaded);
+                saved.map(|saved| (Outcome::Saved(saved), uploaded.load(Relaxed)))
             }
-            Work::Compact(compact) => compact
-                .run((objects, cluster), names, tuning)
-                .map(|(done, bytes)| (Outcome::Compacted(done), bytes)),
-            Work::Collect(collect) => {
-                collect.run(objects, now).map(|is_left| (Outcome::Collected(is_left), 0))
+            Work::Page(paging) => {
+                paging.run(objects, names).map(|(paged, bytes)| (Outcome::Paged(paged), bytes))
+            }
+            Work::Collect(mut collect) => {
+                let is_left = collect.run(objects, now);
+                is_left.map(|is_left| (Outcome::Collected(is_left, collect.swept), 0))
             }
         };
         // An object also seems to be missing when the location is away, or a later generation has collected it.
@@ -168,11 +173,19 @@ impl Task {
     }
 }
 
-fn upload(objects: Objects<'_>, log: &LogRef, stash: &Stash) -> anyhow::Result<(Outcome, u64)> {
-    let key = objects.log_key(log);
-    let object = envelope::wrap(&key, &stash.read()?);
-    let bytes = objects.put(&key, object.clone())?;
-    Ok((Outcome::Uploaded(key, object), bytes))
+fn upload(
+    objects: Objects<'_>,
+    log: &LogRef,
+    stash: &Stash,
+    as_records: bool,
+) -> anyhow::Result<(Outcome, u64)> {
+    let (key, packed) = (objects.log_key(log), stash.read()?);
+    let object = if as_records {
+        envelope::seal(&key, &records(&BatchLog::decode(envelope::unpack(&packed)?)?)?.encode())
+    } else {
+        envelope::wrap_as(envelope::VERSION_3, &key, &packed)
+    };
+    Ok((Outcome::Uploaded, objects.put(&key, object)?))
 }
 
 fn publish(

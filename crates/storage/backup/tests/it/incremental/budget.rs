@@ -1,31 +1,38 @@
 //! What a backup costs: requests, stored bytes, and the requests of a restore.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use backup::archive::incremental::Tuning;
-use backup::restore::download::ChunkAddress;
-use backup::restore::lazy::PinnedImage;
 use backup::{Plan, Target};
 use bytes::Bytes;
 use types::PageKey;
 
 use super::{Rig, look, restore_both_ways};
 use crate::simulation::quiet;
-use crate::world::{ENGINE, Redo, Shared, World};
+use crate::world::{ENGINE, Shared, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const PAGE_BYTES: usize = 1024;
 
 /// A world that changes only when it is told to.
-fn still_world() -> Shared {
+pub fn still_world() -> Shared {
     let mut world = World::new(1);
-    (world.moving, world.scans_fully) = (false, true);
+    (world.moving, world.block_bytes) = (false, 4 << 10);
     Shared(Mutex::new(world))
 }
 
 /// Commits incompressible pages.
 fn write(shared: &Shared, numbers: impl IntoIterator<Item = u64>, page_bytes: usize) {
+    write_to(shared, 0, numbers, page_bytes);
+}
+
+pub fn write_to(
+    shared: &Shared,
+    group: usize,
+    numbers: impl IntoIterator<Item = u64>,
+    page_bytes: usize,
+) {
     let mut world = shared.lock();
     let page = |number: u64| {
         let mut key = PageKey::MIN;
@@ -33,7 +40,7 @@ fn write(shared: &Shared, numbers: impl IntoIterator<Item = u64>, page_bytes: us
         (key, (0..page_bytes).map(|_| world.below(256) as u8).collect::<Bytes>())
     };
     let pages = numbers.into_iter().map(page).collect();
-    world.commit(pages);
+    world.commit_to(group, pages);
 }
 
 /// The requests of a month, from those of four hours after as many of warming up. `second` runs for a second or more.
@@ -93,12 +100,12 @@ fn stored_besides_the_log(shared: &Shared) -> usize {
         .sum()
 }
 
-/// A rig whose base has this many pages, 32 to a chunk.
-fn with_base(shared: &Shared, pages: u64, retention: Duration) -> Rig<'_> {
+/// A rig whose base has this many pages.
+pub fn with_base(shared: &Shared, pages: u64, retention: Duration) -> Rig<'_> {
     write(shared, 0..pages, PAGE_BYTES);
     let mut rig = Rig::new(shared, retention);
-    (rig.tuning.object_bytes, rig.tuning.cut_bytes) = (32 << 10, 128 << 10);
-    (rig.tuning.page_entries, rig.tuning.chunks_per_task) = (64, 32);
+    (rig.tuning.log_object_bytes, rig.tuning.save_bytes) = (32 << 10, 128 << 10);
+    (rig.tuning.page_entries, rig.tuning.part_bytes) = (64, 32 << 10);
     rig.run_for(Duration::from_secs(30));
     rig
 }
@@ -143,83 +150,40 @@ fn under_a_sustained_load_a_lazy_restore_takes_few_requests_and_replays_little()
                 let before = shared.lock().requests;
                 let plan =
                     Plan::new(&shared, index.clone(), target, ENGINE, &mut quiet).expect("a plan");
-                let plan = plan.with_redo(Arc::new(Redo));
-                let now = shared.lock().now;
-                let image = PinnedImage::new(&shared, &plan, now).expect("pinned");
-                assert!(shared.lock().requests - before <= 16, "planning and pinning are slow");
-                assert!(
-                    plan.image.log_bytes <= 2 * rig.tuning.cut_bytes,
-                    "{target} replays much log"
-                );
-                let longest =
-                    image.objects(types::GroupId(0)).iter().map(|(_, stub)| stub.len()).max();
-                assert!(longest < Some(2000), "a piece has many files: {longest:?}");
+                assert!(shared.lock().requests - before <= 10, "planning is slow");
+                let replayed = plan.end.bytes_since(plan.image.start);
+                assert!(replayed <= 2 * rig.tuning.save_bytes, "{target} replays {replayed} bytes");
                 restore_both_ways(&shared, index, target);
             });
         }
     }
 }
 
-/// The most requests that one piece takes, and the number of pieces.
-fn cost_of_pieces(shared: &Shared, target: &Target) -> (u64, usize) {
-    look(shared, |index| {
-        restore_both_ways(shared, index, target);
-        let plan = Plan::new(shared, index.clone(), target, ENGINE, &mut quiet).expect("a plan");
-        let now = shared.lock().now;
-        let image = PinnedImage::new(shared, &plan.with_redo(Arc::new(Redo)), now).expect("pinned");
-        let requests = |(_, address): &(PageKey, Bytes)| {
-            let (before, piece) = (shared.lock().requests, ChunkAddress::decode(address));
-            piece.and_then(|piece| piece.pages_with_redo(shared, ENGINE, &Redo)).expect("pages");
-            shared.lock().requests - before
-        };
-        let pieces = image.objects(types::GroupId(0));
-        (pieces.iter().map(requests).max().expect("a piece"), pieces.len())
-    })
-}
-
 #[test]
-fn a_bulk_load_is_not_merged_and_does_not_keep_a_hot_chunk_from_being_rewritten() {
+fn a_bulk_load_is_uploaded_once_as_log_and_once_as_pages() {
     const PAGES: u64 = 9000;
     let shared = still_world();
     let mut rig = with_base(&shared, 100, HOUR);
-    // The load outruns the rewriting of its chunks.
-    rig.tuning.chunks_per_task = 2;
-    rig.crash(0);
+    rig.coordinator().counters.uploaded_bytes = 0;
     for first in (1000..1000 + PAGES).step_by(100) {
         write(&shared, [0, 2, 7].into_iter().chain(first..first + 100), PAGE_BYTES);
         rig.run_for(Duration::from_millis(500));
     }
-    rig.run_for(Duration::from_secs(2));
-    let deltas: usize = {
-        let world = shared.lock();
-        let deltas = world.objects.iter().filter(|(key, _)| key.contains("/deltas/"));
-        deltas.map(|(_, object)| object.len()).sum()
-    };
-    let (requests, _) = cost_of_pieces(&shared, &Target::Latest);
-    println!("{deltas} bytes of deltas, {requests} requests");
-    assert_eq!(deltas / (PAGES as usize * PAGE_BYTES), 1, "copies of the load");
-    assert!(requests <= 20);
+    rig.run_for(Duration::from_secs(10));
+    look(&shared, |index| restore_both_ways(&shared, index, &Target::Latest));
+    let loaded = (PAGES as usize * PAGE_BYTES) as f64;
+    let copies = rig.coordinator().counters.uploaded_bytes as f64 / loaded;
+    println!("{copies:.2} bytes uploaded for each that was loaded");
+    assert!(copies <= 2.5);
 }
 
 #[test]
-fn runs_that_wait_for_a_compaction_do_not_split_a_chunk_at_every_file() {
-    let shared = still_world();
-    let mut rig = with_base(&shared, 1000, HOUR);
-    rig.coordinator().set_compactions_max(0);
-    for _ in 0..100 {
-        write(&shared, (0..20).map(|_| rig.below(1000)).collect::<Vec<_>>(), PAGE_BYTES);
-        rig.run_for(Duration::from_millis(500));
-    }
-    let (_, pieces) = cost_of_pieces(&shared, &Target::Latest);
-    assert!(pieces <= 80, "{pieces} pieces for 32 chunks");
-}
-
-#[test]
-fn a_new_volume_becomes_restorable_while_it_grows_faster_than_it_is_read() {
+fn a_new_volume_becomes_restorable_while_it_grows_faster_than_it_is_uploaded() {
     let shared = still_world();
     write(&shared, 0..6, PAGE_BYTES);
     shared.lock().added_per_scan = 3;
     let mut rig = Rig::new(&shared, HOUR);
+    rig.tuning.part_bytes = PAGE_BYTES as u32;
     rig.steps(1);
     while rig.coordinator().complete_before().is_none() {
         assert!(shared.lock().log.len() < 1500, "the base does not end");

@@ -1,65 +1,83 @@
-//! Properties of the objects of format 2.
-
-use std::collections::BTreeMap;
+//! Properties of the objects of formats 2 and 3.
 
 use backup::Time;
-use backup::format::delta::{Action, BlockBuilder, Entry, Table, decode_block};
+use backup::format::batch_log::BatchLog;
+use backup::format::delta::{Table, decode_block};
+use backup::format::id::Id;
 use backup::format::log_table::{LogRef, Page, Point};
 use backup::format::manifest::{ChunkRef, Manifest};
 use backup::format::root::Root;
+use backup::format::save::{FileParts, Save, UNIT_BYTES, put_units, stored_range, take_units};
+use backup::format::save_table::SavePage;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use types::{Lsn, PageKey, Span};
+use proptest::sample::Index;
+use types::{GroupId, Lsn, PageKey, Span};
 
 fn key(number: u8) -> PageKey {
     PageKey([number; PageKey::SIZE])
 }
 
-fn entries() -> impl Strategy<Value = Vec<Entry>> {
-    let bytes = || vec(0..2u8, 0..3).prop_map(Bytes::from);
-    let action = prop_oneof![
-        bytes().prop_map(Action::Apply),
-        bytes().prop_map(Action::Put),
-        any::<u8>().prop_map(|to| Action::Delete(key(to))),
-    ];
-    vec((0..8u8, 1..6u64, 0..3u32, action), 1..40).prop_map(|all| {
-        let entry = |(at, end, order, action): (u8, u64, u32, Action)| {
-            let entry = Entry {
-                key: key(at),
-                span: Span { start: Lsn(end - 1), end: Lsn(end) },
-                order,
-                action,
-            };
-            (entry.rank(), entry)
-        };
-        all.into_iter().map(entry).collect::<BTreeMap<_, _>>().into_values().collect()
-    })
+fn bytes() -> impl Strategy<Value = Bytes> {
+    vec(any::<u8>(), 0..20).prop_map(Bytes::from)
 }
 
 proptest! {
     #![proptest_config(crate::seeded())]
 
     #[test]
-    fn a_block_and_its_table_survive_encoding_and_a_changed_one_never_panics(
-        entries in entries(),
-        (at, bit) in (any::<prop::sample::Index>(), 0..8u8),
+    fn batches_and_a_save_survive_encoding_and_changed_ones_never_panic(
+        batches in vec((0..9u64, bytes()), 0..4),
+        (files, layers) in (vec((any::<u128>(), 0..99u64, 1..9u32), 0..4), bytes()),
+        (at, bit) in (any::<Index>(), 0..8u8),
     ) {
-        let mut block = BlockBuilder::default();
-        entries.iter().for_each(|entry| block.push(entry));
-        let (bounds, mut content) = block.finish().expect("entries");
-        prop_assert!(entries.iter().all(|entry| bounds.join(entry.bounds()) == bounds));
-        prop_assert_eq!(decode_block(content.clone().into()), Ok(entries));
-        let table = Table(vec![(bounds, 0..7), (bounds, 7..9)]);
-        prop_assert_eq!(Table::decode(table.encode().into()), Ok(table));
-        let at = at.index(content.len());
-        content[at] ^= 1u8 << bit;
-        for content in [&content[..], &content[..at]].map(Bytes::copy_from_slice) {
-            decode_block(content.clone()).ok();
-            Table::decode(content.clone()).ok();
-            prop_assert!(Root::decode(content.clone()).is_err() && Manifest::decode(content.clone()).is_err());
-            Page::decode(content).ok();
+        let batches = batches.into_iter().map(|(upto, batch)| (Lsn(upto), batch)).collect();
+        let after = Span { start: Lsn(1), end: Lsn(2) };
+        let log = BatchLog { after, end: Lsn(9), watermark: 3, archived: Time(4), batches };
+        let file = |(identity, bytes, part_bytes)| (identity, FileParts { first: Id::default(), bytes, part_bytes });
+        let save = Save { group: GroupId(1), flushed: Lsn(2), files: files.into_iter().map(file).collect(), layers };
+        let length: u64 = save.files.iter().map(|(_, file)| file.bytes).sum();
+        prop_assert_eq!(save.parts().map(|(_, bytes)| bytes).sum::<u64>(), length);
+        let encoded = [log.encode(), save.encode()];
+        prop_assert_eq!(BatchLog::decode(encoded[0].clone().into()), Ok(log));
+        prop_assert_eq!(Save::decode(encoded[1].clone().into()), Ok(save));
+        for mut content in encoded {
+            let at = at.index(content.len());
+            content[at] ^= 1u8 << bit;
+            for content in [&content[..], &content[..at]].map(Bytes::copy_from_slice) {
+                BatchLog::decode(content.clone()).ok();
+                Save::decode(content.clone()).map(|save| save.parts().count()).ok();
+                decode_block(content.clone()).ok();
+                Table::decode(content.clone()).ok();
+                prop_assert!(Root::decode(content.clone()).is_err() && Manifest::decode(content.clone()).is_err());
+                prop_assert!(Page::decode(content.clone()).is_err() && SavePage::decode(content).is_err());
+            }
         }
+    }
+
+    #[test]
+    fn any_range_of_a_part_reads_back_and_no_change_within_it_passes(
+        length in prop_oneof![1..3 * UNIT_BYTES, Just(2 * UNIT_BYTES)],
+        (from, to, at) in any::<(Index, Index, Index)>(),
+    ) {
+        let part: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+        let mut object = Vec::new();
+        part.chunks(2 * UNIT_BYTES as usize).for_each(|next| put_units("key", &mut object, next));
+        let from = from.index(part.len());
+        let to = from + 1 + to.index(part.len() - from);
+        let wanted = from as u64..to as u64;
+        let range = stored_range(&wanted, length);
+        let mut stored = object[range.start as usize..range.end as usize].to_vec();
+        let read = |key, stored: &[u8]| {
+            let mut out = Vec::new();
+            take_units((key, length), &wanted, stored, &mut out).map(|()| out)
+        };
+        prop_assert_eq!(read("key", &stored), Ok(part[from..to].to_vec()));
+        let at = at.index(stored.len());
+        prop_assert!(read("other", &stored).is_err() && read("key", &stored[..at]).is_err());
+        stored[at] ^= 1;
+        prop_assert!(read("key", &stored).is_err());
     }
 
     #[test]
@@ -94,17 +112,4 @@ proptest! {
             prop_assert_eq!(found, Vec::from_iter(manifest.chunks.iter().rposition(has)));
         }
     }
-}
-
-#[test]
-fn a_large_record_of_many_pages_is_stored_once() {
-    let (body, mut block) = (Bytes::from(vec![7; 100_000]), BlockBuilder::default());
-    for at in 0..32 {
-        let span = Span { start: Lsn(1), end: Lsn(2) };
-        let entry =
-            Entry { key: key(at), span, order: at.into(), action: Action::Apply(body.clone()) };
-        assert!(block.has_room(&entry, 4096));
-        block.push(&entry);
-    }
-    assert!(block.finish().expect("entries").1.len() < 102_000);
 }

@@ -1,9 +1,10 @@
-//! The archiver of format 2 against the model (`world`). A rig runs its tasks one at a time, but late and in any order,
+//! The archiver of format 3 against the model (`world`). A rig runs its tasks one at a time, but late and in any order,
 //! so a seed always gives the same run.
 
 mod budget;
 mod deletion;
 mod format;
+mod saves;
 mod scenarios;
 mod simulation;
 mod standbys;
@@ -12,7 +13,7 @@ mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::archive::incremental::{Coordinator, Done, Job, Space, Standby, Start, Task, Tuning};
+use backup::archive::incremental::{Coordinator, Done, Space, Standby, Start, Task, Tuning};
 use backup::catalog::newest_index;
 use backup::{Index, Plan, Target, Time};
 use types::Lsn;
@@ -49,20 +50,17 @@ pub struct Rig<'a> {
     pub generations: u64,
     /// Generations that began with a standby's log.
     pub handovers: u64,
-    /// Compactions that ran as on another node, and those that were given up before they did.
-    pub jobs: u64,
-    pub jobs_given_up: u64,
-    /// How many other nodes take them.
-    pub other_nodes: usize,
+    /// Whether every node knows format 3.
+    pub allows_saves: bool,
     dir: tempfile::TempDir,
 }
 
 impl<'a> Rig<'a> {
-    /// With sizes at which a few hundred records go through every tier.
+    /// With sizes at which a few hundred records fill several pages of every table.
     pub fn new(shared: &'a Shared, retention: Duration) -> Rig<'a> {
         let (mut tuning, dir) = (Tuning::new(retention), tempfile::tempdir().expect("a directory"));
-        (tuning.object_bytes, tuning.cut_bytes, tuning.page_entries) = (1200, 600, 8);
-        (tuning.chunks_per_task, tuning.grace) = (6, Duration::from_secs(3));
+        (tuning.log_object_bytes, tuning.save_bytes, tuning.page_entries) = (1200, 300, 8);
+        (tuning.part_bytes, tuning.grace) = (400, Duration::from_secs(3));
         shared.lock().overlaps = true;
         Rig {
             shared,
@@ -77,9 +75,7 @@ impl<'a> Rig<'a> {
             hangs: 0,
             generations: 0,
             handovers: 0,
-            jobs: 0,
-            jobs_given_up: 0,
-            other_nodes: 0,
+            allows_saves: true,
             dir,
         }
     }
@@ -186,31 +182,17 @@ impl<'a> Rig<'a> {
             coordinator.take_over(standby);
             self.handovers += u64::from(coordinator.held_bytes() > 0);
         }
-        coordinator.set_compactions_max(1 + self.other_nodes);
         self.generations += 1;
         Ok(Generation { coordinator, tasks: Vec::new(), results: Vec::new() })
-    }
-
-    fn run(&mut self, task: Task) -> Done {
-        let shared = self.shared;
-        let job = task.to_job(shared).filter(|_| self.other_nodes > 0 && self.below(2) == 0);
-        let Some((job, receipt)) = job else { return task.run(shared, shared) };
-        let is_faulty = shared.lock().faulty;
-        if is_faulty && self.below(4) == 0 {
-            self.jobs_given_up += 1;
-            let late = self.arrival();
-            self.orphans.push((late, task));
-            return receipt.done(None);
-        }
-        let result = Job::decode(&job).expect("a job").run(shared, shared).ok();
-        self.jobs += u64::from(result.is_some());
-        receipt.done(result.as_deref())
     }
 
     fn drive(
         &mut self,
         Generation { coordinator, tasks, results }: &mut Generation<'a>,
     ) -> anyhow::Result<bool> {
+        if self.allows_saves {
+            coordinator.allow_saves();
+        }
         let is_busy = (0..4).all(|_| coordinator.step());
         self.gaps += std::mem::take(&mut coordinator.counters.gaps);
         while let Some(task) = coordinator.next_task() {
@@ -218,7 +200,7 @@ impl<'a> Rig<'a> {
         }
         let now = self.now();
         for (_, task) in tasks.extract_if(.., |(at, _)| *at <= now) {
-            let done = self.run(task);
+            let done = task.run(self.shared, self.shared);
             results.push((self.arrival(), done));
         }
         let now = self.now();
@@ -243,7 +225,7 @@ pub fn restore_lazily(shared: &Shared, index: &Index, target: &Target) -> Restor
     Restored::new(shared, plan).expect("pinned")
 }
 
-/// Restores a target eagerly and lazily, and compares both with the model; returns where it ends. It leaves no pin.
+/// Restores a target eagerly, lazily and as a clone, and compares each with the model; returns where it ends. It leaves no pin.
 pub fn restore_both_ways(shared: &Shared, index: &Index, target: &Target) -> Lsn {
     let end = restore(shared, index, target).unwrap_or_else(|error| panic!("{target}: {error:#}"));
     let before = shared.lock().objects.clone();

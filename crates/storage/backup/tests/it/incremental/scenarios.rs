@@ -144,23 +144,6 @@ fn an_outage_of_five_minutes_leaves_a_gap_only_beyond_the_hold() {
 }
 
 #[test]
-fn an_unfinished_base_is_resumed_by_the_next_generation() {
-    after(0, HOUR, |shared, rig| {
-        (0..2000).for_each(|_| shared.lock().tick());
-        (shared.lock().writing, rig.tuning.chunks_per_task) = (false, 1);
-        while keys_in(shared, "chunks").len() < 4 {
-            rig.step(0);
-        }
-        assert!(look(shared, |index| index.images.is_empty()), "too tame");
-        let first = keys_in(shared, "chunks").remove(0);
-        rig.crash(0);
-        rig.run_for(seconds(60));
-        assert!(keys_in(shared, "chunks").contains(&first), "the base was begun again");
-        look(shared, |index| restore_both_ways(shared, index, &Target::Latest));
-    });
-}
-
-#[test]
 fn a_location_that_goes_away_is_an_alarm_and_loses_nothing() {
     after(0, HOUR, |shared, rig| {
         shared.lock().is_directory = true;
@@ -246,16 +229,22 @@ fn a_secondary_region_vouches_only_for_the_moments_whose_log_has_arrived() {
 }
 
 #[test]
-fn bad_objects_are_named_and_one_that_stops_compaction_brings_a_new_base() {
+fn bad_objects_are_named_and_one_that_stops_saves_brings_a_new_base() {
     after(30, HOUR, |shared, rig| {
         shared.lock().writing = false;
         rig.run_for(seconds(30));
-        for folder in ["chunks", "deltas", "manifests", "log"] {
-            let key = keys_in(shared, folder).pop().expect("an object");
+        let mut files = keys_in(shared, "pages");
+        let list = files.pop().expect("a save");
+        let part = files.into_iter().rfind(|key| !key.ends_with(".save")).expect("a part");
+        let others = ["manifests", "log"].map(|of| keys_in(shared, of).pop().expect("an object"));
+        for key in [list, part].into_iter().chain(others) {
             let intact = shared.lock().objects.remove(&key).expect("it exists");
             let mut flipped = intact.to_vec();
-            flipped[10] ^= 1;
-            for (object, cause) in [(None, "missing"), (Some(flipped.into()), "corrupt")] {
+            flipped[intact.len() / 2] ^= 1;
+            let short = intact.slice(..intact.len() - 1);
+            let bad =
+                [(None, "missing"), (Some(flipped.into()), "corrupt"), (Some(short), "corrupt")];
+            for (object, cause) in bad {
                 shared.lock().objects.extend(object.map(|object| (key.clone(), object)));
                 let error =
                     look(shared, |index| check_objects(shared, index, &mut quiet)).expect_err(&key);
@@ -264,7 +253,7 @@ fn bad_objects_are_named_and_one_that_stops_compaction_brings_a_new_base() {
             }
             shared.lock().objects.insert(key, intact);
         }
-        shared.lock().objects.retain(|key, _| !key.contains("/manifests/"));
+        shared.lock().objects.retain(|key, _| !key.ends_with(".save"));
         shared.lock().writing = true;
         rig.run_for(seconds(40));
         look(shared, |index| {
@@ -333,8 +322,8 @@ fn a_jump_of_the_archivers_clock_deletes_nothing_and_leaves_no_false_moments() {
 }
 
 #[test]
-fn a_backup_in_format_1_is_continued_without_a_gap_or_a_new_copy_and_older_archivers_leave_it_alone()
- {
+fn earlier_formats_go_on_without_a_gap_until_the_first_saves_and_older_archivers_leave_those_alone()
+{
     for steps in [45, 60, 75] {
         let (shared, mut seen) = (&Shared(Mutex::new(World::new(3))), Seen::default());
         shared.lock().retention = HOUR;
@@ -344,23 +333,27 @@ fn a_backup_in_format_1_is_continued_without_a_gap_or_a_new_copy_and_older_archi
         let before = look(shared, Index::clone);
 
         let mut rig = Rig::new(shared, seconds(120));
-        rig.step(0);
-        assert!(rig.coordinator().base_progress().is_none(), "it copies the volume again");
-        for _ in 0..12 {
-            rig.steps(3);
-            look(shared, |index| {
-                assert_eq!(index.intervals().len(), 1);
-                assert_eq!(index.intervals()[0].positions.0, before.intervals()[0].positions.0);
-                restore_bounds(shared, index);
-            });
+        let version = |folder| {
+            let key = keys_in(shared, folder).pop().expect("an object");
+            envelope::open(&key, shared.lock().objects[&key].clone()).err()
+        };
+        // First some nodes still run an earlier release.
+        for (is_old, index_version, log_version) in [(true, 2, None), (false, 3, Some(3))] {
+            (rig.allows_saves, shared.lock().is_old) = (!is_old, is_old);
+            for _ in 0..12 {
+                rig.steps(3);
+                look(shared, |index| {
+                    assert_eq!(index.intervals().len(), 1);
+                    assert_eq!(index.intervals()[0].positions.0, before.intervals()[0].positions.0);
+                    restore_bounds(shared, index);
+                });
+            }
+            assert_eq!(keys_in(shared, "pages").is_empty(), is_old);
+            assert_eq!(version("index"), Some(FormatError::Version(index_version)));
+            assert_eq!(version("log"), log_version.map(FormatError::Version));
         }
 
-        // An archiver of 0.2.0 cannot read the index, so it neither writes one nor collects.
-        let key = keys_in(shared, "index").pop().expect("an index");
-        assert_eq!(
-            envelope::open(&key, shared.lock().objects[&key].clone()),
-            Err(FormatError::Version(2))
-        );
+        // An earlier archiver cannot read the index, so it neither writes one nor collects.
         assert!(Archiver::start(shared, shared, ENGINE, Settings::new(HOUR), 1).is_err());
         rig.run_for(seconds(140));
         look(shared, |index| {

@@ -1,11 +1,12 @@
 //! Seeded runs across several retention periods. Two archivers compete, and take over from standbys; requests are slow, hang, are lost, or fail in
 //! bursts. Between the steps, points that the bucket advertises are restored both ways and compared with the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use backup::catalog::{request_snapshot, settled_snapshot};
+use backup::format::save_table::SavePage;
 use backup::restore::drill::check_objects;
 use backup::{Index, Target, Time};
 use types::Lsn;
@@ -95,13 +96,13 @@ impl Checker {
         }
         rig.crash(1);
         rig.run_for(RETENTION);
-        // The rig runs one task at a time, so cuts may be far behind.
-        let has_cut_all = (0..20).any(|_| {
+        // The rig runs one task at a time, so saves may be far behind.
+        let has_saved_all = (0..20).any(|_| {
             rig.run_for(RETENTION);
             let series = rig.coordinator().root().series.last();
             series.is_some_and(|series| series.cut.end == series.last.end)
         });
-        assert!(has_cut_all, "log stays uncut");
+        assert!(has_saved_all, "log stays unsaved");
         look(shared, |index| {
             let end = restore_both_ways(shared, index, &Target::Latest);
             assert_eq!(Some(end), shared.lock().log.last().map(|last| last.record.span.end));
@@ -119,7 +120,7 @@ impl Checker {
         let needed =
             look(shared, |index| check_objects(shared, index, &mut quiet).expect("intact"));
         let is_data = |key: &&String| {
-            ["/log/", "/chunks/", "/deltas/", "/manifests/"].iter().any(|part| key.contains(part))
+            ["/log/", "/pages/", "/manifests/"].iter().any(|part| key.contains(part))
         };
         assert_eq!(
             shared.lock().objects.keys().filter(is_data).count() as u64,
@@ -133,7 +134,6 @@ impl Checker {
 fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
     let shared = &Shared(Mutex::new(World::new(seed)));
     let (mut rig, begun) = (Rig::new(shared, RETENTION), shared.lock().now);
-    rig.other_nodes = 2;
     for round in (0..).take_while(|_| shared.lock().now.since(begun) < 6 * RETENTION) {
         {
             let mut world = shared.lock();
@@ -152,10 +152,19 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
         rig.step(usize::from(rig.below(120) == 0));
         if let Some(generation) = &rig.archivers[0] {
             let root = generation.coordinator.root();
-            let groups = || root.series.iter().flat_map(|series| &series.groups);
-            checker.count("several eras", groups().any(|group| group.eras.len() > 1));
-            let mut fresh = groups().flat_map(|group| &group.fresh).flat_map(|run| &run.files);
-            checker.count("dense files", fresh.any(|file| file.dense));
+            let pages = || root.series.iter().flat_map(|of| &of.saves).flat_map(|of| &of.pages);
+            checker.count("summaries of saves", pages().any(|page| page.is_summary));
+            let is_plain = |pair: &[_]| {
+                matches!(
+                    pair,
+                    [SavePage { is_summary: false, .. }, SavePage { is_summary: false, .. }]
+                )
+            };
+            let tables = root.series.iter().flat_map(|series| &series.saves);
+            checker.count(
+                "pages without one",
+                tables.flat_map(|of| of.pages.windows(2)).any(is_plain),
+            );
             checker.count("pages of the log table", root.log.pages.len());
         }
         if rig.below(10) == 0 {
@@ -173,10 +182,10 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
     let counts = [("gaps", rig.gaps), ("hangs", rig.hangs), ("takeovers", rig.generations - 1)];
     counts.into_iter().for_each(|(what, times)| checker.count(what, times));
     checker.count("generations that began with held log", rig.handovers);
-    checker.count("compactions on other nodes", rig.jobs);
-    checker.count("compactions that were given up", rig.jobs_given_up);
+    let savers = |group| BTreeSet::from_iter(world.saves.iter().filter(|(_, of)| *of == group));
+    checker.count("changes of the uploader", savers(0).len() - 1);
     checker.count("truncated records", world.truncated);
-    checker.count("deleted chunks", world.deleted_chunks);
+    checker.count("deleted page files", world.deleted_chunks);
     world.objects.keys().cloned().collect()
 }
 

@@ -1,4 +1,4 @@
-//! Format 2 in a real store: range requests, listings, encryption, and a node's downloader.
+//! Format 3 in a real store: range requests, listings, encryption, and a node's downloader.
 //!
 //! It uses a directory. `SIXFOLD_BACKUP_TEST_URL` names an empty S3 prefix instead, with the settings in `AWS_*`.
 
@@ -19,16 +19,27 @@ use segstore::ImageSource as _;
 use types::{GroupId, Lsn};
 
 use super::Rig;
+use crate::seeding::expected;
 use crate::simulation::quiet;
+use crate::stores::restore_segment;
 use crate::world::{ENGINE, Pages, Redo, Shared, VOLUME, World, apply};
 
-fn archive(shared: &Shared, store: &Store) {
-    let (errors, problem) = archive_counting_errors(shared, store);
-    assert_eq!(errors, 0, "{problem:?}");
+fn archive(shared: &Shared, store: &Arc<Store>) {
+    let (_, problem) = archive_counting_errors(shared, store);
+    assert_eq!(problem, None);
 }
 
 /// One generation, whose tasks run at once. It ends with log that no index names.
-fn archive_counting_errors(shared: &Shared, store: &Store) -> (u64, Option<String>) {
+fn archive_counting_errors(shared: &Shared, store: &Arc<Store>) -> (u64, Option<String>) {
+    {
+        let mut world = shared.lock();
+        if store.encrypts() && world.masters.is_none() {
+            (world.masters, world.uploaders) =
+                (Some(Arc::new(MasterKeys::generate())), BTreeMap::new());
+        }
+        world.real_bucket = Some(Arc::clone(store));
+    }
+    let store = &**store;
     let rig = Rig::new(shared, Duration::from_secs(3600));
     let (tuning, space) = (rig.tuning, Arc::clone(&rig.space));
     let start = Start { engine: ENGINE, tuning, space, random: 1, wants_base: false };
@@ -39,7 +50,7 @@ fn archive_counting_errors(shared: &Shared, store: &Store) -> (u64, Option<Strin
         while let Some(task) = coordinator.next_task() {
             let is_upload = task.lane == Lane::Upload;
             coordinator.finish(task.run(store, shared)).expect("it is the newest");
-            if is_upload && round > 25 {
+            if is_upload && round > 40 {
                 let archived = coordinator.root().series.last().map(|series| series.last.end);
                 assert_eq!(
                     find(store, "main").expect("a backup").images.last().map(|image| image.end),
@@ -86,8 +97,9 @@ fn a_backup_that_is_encrypted_later_restores_and_a_node_without_the_key_refuses_
         .map_or(Location::Directory(dir.path().join("bucket")), |url| {
             url.parse().expect("a location")
         });
-    let (plain, key) = (Store::create(&location).expect("it opens"), dir.path().join("key"));
-    let positions = || find(&plain, "main").expect("a backup").intervals()[0].positions;
+    let (plain, key) =
+        (Arc::new(Store::create(&location).expect("it opens")), dir.path().join("key"));
+    let positions = || find(&*plain, "main").expect("a backup").intervals()[0].positions;
     let node = Downloader::new(ENGINE);
 
     archive(shared, &plain);
@@ -95,27 +107,28 @@ fn a_backup_that_is_encrypted_later_restores_and_a_node_without_the_key_refuses_
     for address in restore(shared, &plain, Lsn(first.0.midpoint(last.0))) {
         node.check(&address).expect("it can be read");
         let pages = ChunkAddress::decode(&address)
-            .and_then(|piece| piece.pages_with_redo(&plain, ENGINE, &Redo));
+            .and_then(|piece| piece.pages_with_redo(&*plain, ENGINE, &Redo));
         assert_eq!(node.fetch_with_redo(&address, &Redo), Ok(pages.expect("its pages")));
     }
 
     // The latest point must not move back between finding and planning.
-    let (index, log) = (find(&plain, "main").expect("a backup"), format!("volumes/{VOLUME}/log"));
+    let (index, log) = (find(&*plain, "main").expect("a backup"), format!("volumes/{VOLUME}/log"));
     let newest = plain.list(&log).expect("listed").into_iter().max().expect("a log object");
     let newest = format!("{log}/{newest}");
     let object = plain.get(&newest).expect("read").expect("it exists");
     plain.delete(&newest).expect("deleted");
-    let plan = Plan::new(&plain, index, &Target::Latest, ENGINE, &mut quiet);
+    let plan = Plan::new(&*plain, index, &Target::Latest, ENGINE, &mut quiet);
     assert!(plan.expect_err("it lacks commits").to_string().contains("a moment ago"));
     plain.put(&newest, object).expect("written");
 
-    let earlier = plain.list(&format!("volumes/{VOLUME}/deltas")).expect("listed");
     encryption::source::create_file(&key, &MasterKeys::generate()).expect("created");
-    let keyed =
-        Store::open(&location).expect("it opens").with_master_keys(Some(KeySource::File(key)));
+    let with_key = |key| {
+        Store::open(&location).expect("it opens").with_master_keys(Some(KeySource::File(key)))
+    };
+    let keyed = Arc::new(with_key(key.clone()));
     archive(shared, &keyed);
-    let index = find(&plain, "main").expect("a status needs no key");
-    check_objects(&keyed, &index, &mut quiet).expect("intact");
+    let index = find(&*plain, "main").expect("a status needs no key");
+    check_objects(&*keyed, &index, &mut quiet).expect("intact");
     let (first, last) = positions();
     for at in [first, Lsn(first.0.midpoint(last.0)), last] {
         let stub = restore(shared, &keyed, at);
@@ -125,22 +138,33 @@ fn a_backup_that_is_encrypted_later_restores_and_a_node_without_the_key_refuses_
     for address in restore(shared, &keyed, last) {
         assert!(
             node.fetch_with_redo(&address, &Redo).is_err(),
-            "a chunk from before is still in use"
+            "a save from before is still in use"
         );
     }
-    let mut later = plain.list(&format!("volumes/{VOLUME}/deltas")).expect("listed");
-    later.retain(|name| !earlier.contains(name));
-    assert!(!later.is_empty(), "too tame");
-    for name in later {
-        let object = plain
-            .get(&format!("volumes/{VOLUME}/deltas/{name}"))
-            .expect("read")
-            .expect("it exists");
-        assert!(
-            !object.windows(4).any(|window| window == b"6fBK"),
-            "{name} has a part that is not encrypted"
-        );
-    }
+
+    // A new master key opens the page files, which no node has rewritten, on a node that has never seen them.
+    let both =
+        KeySource::File(key.clone()).load().and_then(|old| old.with_new_key()).expect("keys");
+    let (masters, next) = (both.only_newest(), dir.path().join("next"));
+    encryption::source::create_file(&next, &masters).expect("created");
+    backup::bucket::rewrap(&*plain, &both).expect("wrapped");
+    backup::bucket::rewrap(&*plain, &masters).expect("wrapped");
+    check_objects(&with_key(key), &index, &mut quiet).expect_err("the old key opens nothing");
+    let rotated = with_key(next);
+    let plan = Plan::new(&rotated, index, &Target::Latest, ENGINE, &mut quiet).expect("a plan");
+    let plan = plan.with_settings(Vec::new());
+    let image = PinnedImage::new(&rotated, &plan, Time::now()).expect("pinned");
+    let (clone, mut log) = (image.as_clone(&rotated, &plan).expect("all is encrypted"), Vec::new());
+    let replayed = clone.replay(&mut quiet, &mut |record, _| {
+        log.push(record);
+        Ok(())
+    });
+    replayed.expect("the log is there");
+    let segment = (GroupId(0), &clone.seed(GroupId(0))[0].1[..]);
+    let pages = restore_segment((&rotated, Some(&masters)), segment, &log, &[]).expect("restored");
+    assert_eq!(pages, expected(&shared.lock(), GroupId(0), last));
+    restore_segment((&rotated, None), segment, &log, &[])
+        .expect_err("it would store the keys in the clear");
 }
 
 #[test]
@@ -153,14 +177,14 @@ fn a_lost_data_key_is_an_alarm_until_the_next_generation_has_taken_a_new_base() 
     let keyed = || plain().with_master_keys(Some(KeySource::File(key.clone())));
     let index = || find(&plain(), "main").expect("a backup");
     let is_lost = || !Hazards::find(&keyed(), &[&index()]).expect("read").lost.is_empty();
-    // The oldest chunk is not encrypted.
-    archive(shared, &plain());
-    archive(shared, &keyed());
+    // The oldest save is not encrypted.
+    archive(shared, &Arc::new(plain()));
+    archive(shared, &Arc::new(keyed()));
     assert!(!is_lost());
     std::fs::remove_dir_all(bucket.join(format!("volumes/{VOLUME}/keys"))).expect("removed");
     assert!(is_lost());
 
-    assert!(archive_counting_errors(shared, &keyed()).0 > 0);
+    assert!(archive_counting_errors(shared, &Arc::new(keyed())).0 > 0);
     assert!(!is_lost());
     restore(shared, &keyed(), index().images.last().expect("a series").end);
 }
