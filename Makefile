@@ -44,7 +44,7 @@ help:
 	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest)"
 	@echo "make bench-reboot    Reboot the writer's host of three under systemd, and time the pause of writes"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
-	@echo "make plants          Inject bugs into the segment store and check that the simulator finds them"
+	@echo "make plants          Inject bugs into the segment store and backup, and check that the simulators find them"
 	@echo "make fuzz SECONDS=N  Fuzz each parser and redo for N seconds (TARGETS='redo_page ...')"
 	@echo "make instructions    Compare instruction counts with the recorded ones"
 	@echo "make ci              Check formatting, lints and docs; run test, instructions and fuzz"

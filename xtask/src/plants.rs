@@ -1,6 +1,7 @@
-//! Plants one bug after another into a copy of the sources, in the store below the protocol, and demands
-//! that the simulator notices each. (Bugs of the protocol's decisions need no copy: `protocol::Rules`.)
+//! Plants one bug after another into a copy of the sources, in the store below the protocol or in backup, and demands
+//! that a simulator notices each. (Bugs of the protocol's decisions need no copy: `protocol::Rules`.)
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +20,14 @@ struct Plant {
     to: &'static str,
 }
 
-const PLANTS: [Plant; 16] = [
+impl Plant {
+    /// Whether the backup's own simulation looks for it.
+    fn is_in_backup(&self) -> bool {
+        self.file.starts_with("crates/storage/backup/")
+    }
+}
+
+const PLANTS: [Plant; 21] = [
     Plant {
         name: "a block's checksum is not looked at",
         file: "crates/storage/segstore/src/pages/block.rs",
@@ -118,6 +126,36 @@ const PLANTS: [Plant; 16] = [
         from: ".fold(self.state.vdl.end, Lsn::min);",
         to: ".fold(Lsn::MAX, Lsn::min);",
     },
+    Plant {
+        name: "a backup's replay forgets the groups that are not saved",
+        file: "crates/storage/backup/src/archive/incremental/saving.rs",
+        from: "(replay.unwrap_or(series.last), self.encrypts);",
+        to: "(series.last, self.encrypts);",
+    },
+    Plant {
+        name: "a backup's save counts for log that it lacks",
+        file: "crates/storage/backup/src/archive/incremental/saving.rs",
+        from: "stretches.retain(|stretch| stretch.last > flushed.max(through));",
+        to: "stretches.clear();",
+    },
+    Plant {
+        name: "a backup's save is used for a position before it",
+        file: "crates/storage/backup/src/format/save_table.rs",
+        from: ".filter(|save| save.from <= position);",
+        to: ".filter(|save| save.replay.end <= position);",
+    },
+    Plant {
+        name: "a backup's collector takes files that the first save shares",
+        file: "crates/storage/backup/src/archive/incremental/collect_saves.rs",
+        from: "saves: firsts.chain(&self.snapshots)",
+        to: "saves: firsts.take(0).chain(&self.snapshots)",
+    },
+    Plant {
+        name: "a clone from a backup applies parts twice",
+        file: "crates/storage/backup/src/restore/bucket_clone.rs",
+        from: "|save| reached <= save.flushed)",
+        to: "|save| reached < save.flushed)",
+    },
 ];
 
 /// Complaints about bugs that were not noticed within so many seeds, of those whose names contain a word.
@@ -131,16 +169,19 @@ pub fn run(root: &Path, seeds: u64, word: &str) -> Result<Vec<String>> {
         copy_all(&root.join(name), &copy.join(name)).with_context(|| format!("copying {name}"))?;
     }
     let mut complaints = Vec::new();
-    if let Some(why) = play(&copy, seeds.min(300))? {
-        return Ok(vec![format!("nothing is planted, and yet: {why}")]);
+    let plants = PLANTS.iter().filter(|plant| plant.name.contains(word));
+    for is_backup in plants.clone().map(Plant::is_in_backup).collect::<BTreeSet<_>>() {
+        if let Some(why) = play(&copy, is_backup, seeds.min(300))? {
+            return Ok(vec![format!("nothing is planted, and yet: {why}")]);
+        }
     }
-    for plant in PLANTS.iter().filter(|plant| plant.name.contains(word)) {
+    for plant in plants {
         let path = copy.join(plant.file);
         let sound = fs::read_to_string(&path).with_context(|| plant.file)?;
         let places = sound.matches(plant.from).count();
         ensure!(places == 1, "\"{}\": {} has its line {places} times", plant.name, plant.file);
         fs::write(&path, sound.replacen(plant.from, plant.to, 1))?;
-        match play(&copy, seeds)? {
+        match play(&copy, plant.is_in_backup(), seeds)? {
             Some(what) => println!("{}: noticed: {what}", plant.name),
             None => complaints.push(format!("{}: not noticed in {seeds} seeds", plant.name)),
         }
@@ -149,23 +190,31 @@ pub fn run(root: &Path, seeds: u64, word: &str) -> Result<Vec<String>> {
     Ok(complaints)
 }
 
-/// Builds the copy's simulator and runs it; the first failure, shortened.
-fn play(copy: &Path, seeds: u64) -> Result<Option<String>> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+/// Builds one of the copy's simulators and runs it; the first failure, shortened.
+fn play(copy: &Path, is_backup: bool, seeds: u64) -> Result<Option<String>> {
     let target = copy.with_file_name("build");
-    let built = Command::new(cargo)
-        .args(["build", "--quiet", "--locked", "-p", "sixfold-sim"])
-        .current_dir(copy)
-        .env("CARGO_TARGET_DIR", &target)
-        .env("RUSTFLAGS", "-Awarnings")
-        .status()?;
+    let cargo = |arguments: &[&str]| {
+        let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        command.args(["--quiet", "--locked"]).args(arguments).current_dir(copy);
+        command.env("CARGO_TARGET_DIR", &target).env("RUSTFLAGS", "-Awarnings");
+        command
+    };
+    let backup = ["test", "-p", "sixfold-backup", "--test", "backup_it"];
+    let built = match is_backup {
+        true => cargo(&backup).arg("--no-run").status()?,
+        false => cargo(&["build", "-p", "sixfold-sim"]).status()?,
+    };
     ensure!(built.success(), "the planted copy in {} does not compile", copy.display());
-    let played = Command::new(target.join("debug/sixfold-sim"))
-        .args(["--seeds", &seeds.to_string()])
-        .output()
-        .context("sixfold-sim")?;
-    let said = String::from_utf8_lossy(&played.stdout);
-    let first = said.lines().find(|line| line.starts_with("seed "));
+    let (played, mark) = match is_backup {
+        true => (cargo(&backup).arg("incremental::simulation").output(), "panicked at"),
+        false => {
+            let simulator = target.join("debug/sixfold-sim");
+            (Command::new(simulator).args(["--seeds", &seeds.to_string()]).output(), "seed ")
+        }
+    };
+    let said = String::from_utf8_lossy(&played.context("the simulator")?.stdout).into_owned();
+    let first =
+        said.lines().find(|line| line.starts_with(mark) || (is_backup && line.contains(mark)));
     Ok(first.map(|line| line.chars().take(160).collect()))
 }
 
