@@ -8,7 +8,7 @@ mod pages;
 mod restore;
 mod save;
 
+pub use crate::seed::download::Seed;
 pub use manifest::check_manifest;
 pub use pages::{PageHistory, SavedPages};
-pub use restore::Seed;
 pub use save::{Save, SavedFile};

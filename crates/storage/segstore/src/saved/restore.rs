@@ -14,18 +14,6 @@ use crate::seed::Seeded;
 use crate::segment::NewFiles;
 use crate::store::Store;
 
-/// The arguments of [`Store::seed_saved`], as a backup gives them.
-pub struct Seed {
-    /// The manifest of the save.
-    pub manifest: Bytes,
-    /// Where each of its files is.
-    pub addresses: Vec<Bytes>,
-    /// The last record of the new volume.
-    pub at: Span,
-    /// The commit time at that record.
-    pub watermark: u64,
-}
-
 impl Store {
     /// Creates a segment with the files of a save, of a volume whose last record is `at`. The caller appends the parts
     /// between the two. `addresses[i]` tells [`ImageSource::read_range`](crate::ImageSource::read_range) where file `i`

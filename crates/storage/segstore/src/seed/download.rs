@@ -18,6 +18,18 @@ use crate::store::Store;
 use crate::store::image_cache::{Pages, compact};
 use crate::sync::lock;
 
+/// The arguments of [`Store::seed_saved`], as a backup gives them.
+pub struct Seed {
+    /// The manifest of the save.
+    pub manifest: Bytes,
+    /// Where each of its files is.
+    pub addresses: Vec<Bytes>,
+    /// The last record of the new volume.
+    pub at: Span,
+    /// The commit time at that record.
+    pub watermark: u64,
+}
+
 /// Reads the objects that a stub names, and remote page files. Every error is temporary to the store.
 pub trait ImageSource: Send + Sync {
     /// Whether this object's store can be used from here.
@@ -60,7 +72,7 @@ pub trait ImageSource: Send + Sync {
     /// # Errors
     /// Why it cannot be read now.
     #[doc(hidden)]
-    fn seed(&self, object: &[u8]) -> Result<Option<crate::saved::Seed>, String> {
+    fn seed(&self, object: &[u8]) -> Result<Option<Seed>, String> {
         let _ = object;
         Ok(None)
     }
