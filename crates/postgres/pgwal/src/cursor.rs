@@ -48,6 +48,7 @@ impl<'a, B: Source> Cursor<'a, B> {
     }
 
     /// The next `count` bytes, as a view.
+    #[inline]
     pub(crate) fn take(&mut self, count: usize) -> Option<B> {
         if count > self.left() {
             return None;

@@ -10,6 +10,8 @@
 //! repeated, and [`Decoder::rewind`] can always go back to the end of the last record. A record that
 //! was lent ([`Decoder::next_borrowed`]) counts as returned; it leaves the buffer with the next call.
 
+mod lend;
+
 use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
@@ -18,7 +20,7 @@ use types::{Lsn, Span, Timeline};
 use crate::error::{PageProblem, RecordProblem, WalError};
 use crate::layout::{self, WAL_PAGE_SIZE, op, record as header};
 use crate::page::{Expected, PageHeader};
-use crate::record::Record;
+use crate::record::{BlockRef, Record};
 use crate::version::{Dialect, NO_TAG, Version};
 
 /// Smallest piece of memory asked for at a time.
@@ -91,6 +93,10 @@ pub struct Decoder {
     abandoned: Option<Lsn>,
     /// Record that was lent out of the buffer and is taken off it by the next call.
     lent: Option<Found>,
+    /// Record at the front of the buffer that was checked and tagged, and that [`Decoder::lend_while`] could not lend.
+    declined: Option<Found>,
+    /// Empty; its memory serves the block references of lent records.
+    spare_blocks: Vec<BlockRef<&'static [u8]>>,
     waiting: Waiting,
 }
 
@@ -138,6 +144,8 @@ impl Decoder {
             foreign: 0,
             abandoned: None,
             lent: None,
+            declined: None,
+            spare_blocks: Vec::new(),
             waiting: Waiting::Empty,
         }
     }
@@ -205,6 +213,7 @@ impl Decoder {
         self.settle();
         self.payload.clear();
         self.refused = None;
+        self.declined = None;
         self.marks.clear();
         self.partial.1 = 0;
         self.checked = 0;
@@ -291,6 +300,10 @@ impl Decoder {
     /// The next record, if it is all there.
     fn find(&mut self) -> Result<Option<Found>, WalError> {
         self.settle();
+        if let Some(found) = self.declined.take() {
+            self.waiting = Waiting::Empty;
+            return Ok(Some(found));
+        }
         loop {
             let Some(start) = self.enter()? else { return Ok(None) };
             let Some(length) = self.claimed_length(start)? else { return Ok(None) };

@@ -12,6 +12,7 @@ pub mod build;
 pub mod checkpoint;
 pub mod checksum;
 pub mod control_file;
+mod crc;
 mod cursor;
 pub mod decode;
 pub mod effects;

@@ -82,9 +82,10 @@ impl Record {
     /// The checksum that PostgreSQL stores in a record's header; zero for less than a header.
     /// It covers the padding bytes, so remove a [`Dialect`]'s tag first.
     #[must_use]
+    #[inline]
     pub fn checksum(bytes: &[u8]) -> u32 {
-        let Some(body) = bytes.get(layout::SIZE..) else { return 0 };
-        crc32c::crc32c_append(crc32c::crc32c(body), &bytes[..layout::CRC])
+        let parts = bytes.get(layout::SIZE..).zip(bytes.first_chunk::<{ layout::CRC }>());
+        parts.map_or(0, |(body, header)| crate::crc::of_record(body, header))
     }
 }
 
@@ -97,11 +98,40 @@ impl<B: Source> Record<B> {
     #[inline]
     pub fn parse(span: Span, bytes: B) -> Result<Record<B>, WalError> {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        Parser { header: Cursor::new(&bytes) }.run(span, &bytes).map_err(|what| WalError::Record {
-            start: span.start,
-            length,
-            problem: RecordProblem::Content(what),
-        })
+        let mut record = Record::blank(Vec::new());
+        match record.overwrite(span, bytes) {
+            Ok(()) => Ok(record),
+            Err(what) => Err(WalError::Record {
+                start: span.start,
+                length,
+                problem: RecordProblem::Content(what),
+            }),
+        }
+    }
+
+    /// A record to be overwritten, with this memory for its block references.
+    #[inline]
+    pub(crate) fn blank(blocks: Vec<BlockRef<B>>) -> Record<B> {
+        Record {
+            span: Span::ZERO,
+            prev: Lsn::ZERO,
+            xid: 0,
+            rmid: 0,
+            info: 0,
+            origin: None,
+            top_xid: None,
+            blocks,
+            main: B::default(),
+            bytes: B::default(),
+        }
+    }
+
+    /// [`Record::parse`] in the place of this record. After an error it is of no use.
+    #[inline(always)] // The record then stays in registers and on the caller's stack.
+    pub(crate) fn overwrite(&mut self, span: Span, bytes: B) -> Result<(), Wrong> {
+        Parser { header: Cursor::new(&bytes) }.run(self, &bytes)?;
+        (self.span, self.bytes) = (span, bytes);
+        Ok(())
     }
 
     /// The resource manager's own bits of `info` (`~XLR_INFO_MASK`).
@@ -196,30 +226,19 @@ type Lengths = (usize, usize);
 
 impl<B: Source> Parser<'_, B> {
     #[inline(always)]
-    fn run(mut self, span: Span, bytes: &B) -> Result<Record<B>, Wrong> {
-        let total = self.header.u32().ok_or(SHORT)?;
-        let xid = self.header.u32().ok_or(SHORT)?;
-        let prev = Lsn(self.header.u64().ok_or(SHORT)?);
-        let info = self.header.u8().ok_or(SHORT)?;
-        let rmid = self.header.u8().ok_or(SHORT)?;
-        self.header.skip(layout::SIZE - layout::RMID - 1).ok_or(SHORT)?;
-        if total as usize != bytes.len() {
+    fn run(mut self, record: &mut Record<B>, bytes: &B) -> Result<(), Wrong> {
+        let fixed = self.header.array::<{ layout::SIZE }>().ok_or(SHORT)?;
+        let word =
+            |at: usize| fixed[at..].first_chunk().map_or(0, |word| u32::from_le_bytes(*word));
+        if word(0) as usize != bytes.len() {
             return Err("its length is not that of its bytes");
         }
-        let mut record = Record {
-            span,
-            prev,
-            xid,
-            rmid,
-            info,
-            origin: None,
-            top_xid: None,
-            blocks: Vec::new(),
-            main: B::default(),
-            bytes: bytes.clone(),
-        };
-        self.fragments(&mut record)?;
-        Ok(record)
+        record.xid = word(4);
+        record.prev = Lsn(u64::from(word(layout::PREV + 4)) << 32 | u64::from(word(layout::PREV)));
+        (record.info, record.rmid) = (fixed[layout::INFO], fixed[layout::RMID]);
+        (record.origin, record.top_xid, record.main) = (None, None, B::default());
+        record.blocks.clear();
+        self.fragments(record)
     }
 
     /// Reads the fragment headers, then hands out what follows them in the same order.
@@ -252,7 +271,7 @@ impl<B: Source> Parser<'_, B> {
                     let (block, (image, data)) = block_header(&mut self.header, id, rel_before)?;
                     payload += image + data;
                     lengths.push((image, data));
-                    if record.blocks.is_empty() {
+                    if record.blocks.capacity() == 0 {
                         // Nearly all records that have any have one or two.
                         record.blocks = Vec::with_capacity(2);
                     }

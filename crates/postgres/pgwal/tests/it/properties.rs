@@ -6,7 +6,7 @@ use pgwal::build::{Draft, SegmentBuilder};
 use pgwal::keys::{Fork, Rel};
 use pgwal::layout::{self, BLOCK_SIZE, op, page};
 use pgwal::record::{BlockImage, BlockRef, Compression};
-use pgwal::{Decoder, Record, WalError, effects};
+use pgwal::{Decoder, Dialect, Record, WalError, effects};
 use proptest::prelude::*;
 use types::{Lsn, Span, Timeline};
 
@@ -199,6 +199,48 @@ proptest! {
             prop_assert_eq!(&record.bytes, &log.records[index]);
             prop_assert_eq!(record.span, log.spans[index]);
             index += 1;
+        }
+    }
+
+    #[test]
+    fn lending_finds_the_same_records_and_the_same_damage(
+        start in any_start(),
+        drafts in prop::collection::vec(any_draft(), 1..12),
+        damage in prop::option::of((any::<prop::sample::Index>(), 0u8..8)),
+        piece in 1usize..20_000,
+        mut choices: u64,
+        checksums: bool,
+    ) {
+        let mut log = lay(start, &drafts);
+        let end = log.spans[log.spans.len() - 1].end.bytes_since(log.start) as usize;
+        log.bytes.truncate(end + 100);
+        if let Some((at, bit)) = damage {
+            log.bytes[at.index(end)] ^= 1 << bit;
+        }
+        let dialect = Dialect { checksums, ..Dialect::default() };
+        let (mut lender, mut plain) = (decoder(start).dialect(dialect), decoder(start).dialect(dialect));
+        for (at, bytes) in (start.0..).step_by(piece).zip(log.bytes.chunks(piece)) {
+            lender.feed(Lsn(at), bytes).expect("contiguous");
+            plain.feed(Lsn(at), bytes).expect("contiguous");
+            loop {
+                lender.lend_while(&mut |lent| {
+                    choices = choices.rotate_left(2);
+                    if choices % 4 != 0 {
+                        let record = plain.next().expect("intact").expect("whole");
+                        let expected = Record::parse(record.span, &record.bytes[..]).expect("parses");
+                        assert_eq!(format!("{lent:?}"), format!("{expected:?}"));
+                    }
+                    choices % 4 != 0
+                });
+                let [found, expected] = [&mut lender, &mut plain].map(|decoder| {
+                    let next = decoder.next().map(|next| next.map(|record| (record.span, record.bytes)));
+                    (next.map_err(|error| error.to_string()), decoder.position(), decoder.waiting())
+                });
+                prop_assert_eq!(&found, &expected);
+                if !matches!(found.0, Ok(Some(_))) {
+                    break;
+                }
+            }
         }
     }
 
