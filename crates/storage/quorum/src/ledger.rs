@@ -34,6 +34,8 @@ pub struct Ledger {
     groups: BTreeMap<GroupId, Parts>,
     /// End of each group's first unquorate part: the smallest holds the VCL.
     held_back: BTreeSet<(Lsn, GroupId)>,
+    /// The groups that have parts above the VDL.
+    active: Vec<GroupId>,
 }
 
 impl Ledger {
@@ -46,6 +48,7 @@ impl Ledger {
             records: VecDeque::new(),
             groups: BTreeMap::new(),
             held_back: BTreeSet::new(),
+            active: Vec::new(),
         }
     }
 
@@ -82,6 +85,9 @@ impl Ledger {
             assert!(parts.last < span.end, "group {group} has two parts of record {span}");
             if parts.unquorate.is_empty() {
                 self.held_back.insert((span.end, group));
+            }
+            if parts.undurable.is_empty() {
+                self.active.push(group);
             }
             parts.unquorate.push_back(span.end);
             parts.undurable.push_back(span.end);
@@ -123,12 +129,14 @@ impl Ledger {
         if self.vdl == before {
             return false;
         }
-        for parts in self.groups.values_mut() {
+        self.active.retain(|group| {
+            let Some(parts) = self.groups.get_mut(group) else { return false };
             while let Some(end) = parts.undurable.front().filter(|end| **end <= self.vdl.end) {
                 parts.tail = *end;
                 parts.undurable.pop_front();
             }
-        }
+            !parts.undurable.is_empty()
+        });
         true
     }
 
@@ -195,7 +203,8 @@ impl Ledger {
             .filter_map(|(group, parts)| parts.unquorate.front().map(|end| (*end, *group)))
             .collect();
         assert_eq!(fronts, self.held_back);
-        for parts in self.groups.values() {
+        for (group, parts) in &self.groups {
+            assert_eq!(self.active.contains(group), !parts.undurable.is_empty());
             assert!(parts.unquorate.iter().all(|end| *end > parts.gcl));
             assert!(parts.undurable.iter().all(|end| *end > self.vdl.end));
             assert!(parts.tail <= self.vdl.end && parts.tail <= parts.last);

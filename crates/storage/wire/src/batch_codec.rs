@@ -33,6 +33,11 @@ pub(crate) const KIND_PUT: u8 = 1;
 pub(crate) const KIND_DELETE: u8 = 2;
 pub(crate) const PREFIX_BITS: u32 = 5;
 
+/// Estimates of what a part, each of its sharers and each application take.
+const PART_BYTES: usize = 40;
+const SHARER_BYTES: usize = 5;
+const APPLY_BYTES: usize = 21;
+
 impl BatchHeader {
     /// Bytes of a header, before the body.
     pub const SIZE: usize = 104;
@@ -213,40 +218,94 @@ impl Part {
     #[must_use]
     pub fn bytes_estimate(&self) -> usize {
         let changes = self.changes.iter().map(|change| match change {
-            Change::Apply(_) => 21,
+            Change::Apply(_) => APPLY_BYTES,
             Change::Put(_, content) => 26 + content.len(),
             Change::Delete { .. } => 42,
         });
-        40 + self.meta.shared.len() * 5 + self.body.len() + changes.sum::<usize>()
+        PART_BYTES
+            + self.meta.shared.len() * SHARER_BYTES
+            + self.body.len()
+            + changes.sum::<usize>()
+    }
+}
+
+/// A [`Part`] that is borrowed, and whose changes are all [`Change::Apply`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct AppliedPart<'a> {
+    /// The record's bytes in the log.
+    pub span: Span,
+    /// Start of the record before it.
+    pub prev: Lsn,
+    /// The other groups that hold a part of the record, ascending.
+    pub shared: &'a [GroupId],
+    /// The pages.
+    pub keys: &'a [PageKey],
+    /// The record's bytes.
+    pub body: &'a [u8],
+}
+
+impl AppliedPart<'_> {
+    /// As [`Part::bytes_estimate`].
+    #[must_use]
+    #[inline]
+    pub fn bytes_estimate(&self) -> usize {
+        PART_BYTES
+            + self.shared.len() * SHARER_BYTES
+            + self.body.len()
+            + self.keys.len() * APPLY_BYTES
     }
 }
 
 pub(crate) fn put_part(out: &mut Vec<u8>, context: &mut Context, part: &Part) {
     let Part { meta, changes, body } = part;
-    let gap = meta.span.start.0.wrapping_sub(context.previous.end.0);
-    let prev_in_batch = meta.prev == context.previous.start;
-    let mut flags = changes.len().min(SMALL_COUNT) as u8;
-    flags |= (meta.shared.len().min(SMALL_COUNT) as u8) << SHARED_SHIFT;
+    put_meta(out, context, (meta.span, meta.prev), &meta.shared, changes.len());
+    changes.iter().for_each(|change| put_change(out, &mut context.key, change));
+    body.put(out);
+}
+
+/// The same bytes as [`put_part`].
+#[inline(always)]
+pub(crate) fn put_applied(out: &mut Vec<u8>, context: &mut Context, part: &AppliedPart<'_>) {
+    put_meta(out, context, (part.span, part.prev), part.shared, part.keys.len());
+    part.keys.iter().for_each(|key| put_key(out, &mut context.key, KIND_APPLY, key));
+    put_varint(out, part.body.len() as u64);
+    out.extend_from_slice(part.body);
+}
+
+/// What a part has before its changes.
+#[inline(always)]
+fn put_meta(
+    out: &mut Vec<u8>,
+    context: &mut Context,
+    (span, prev): (Span, Lsn),
+    shared: &[GroupId],
+    changes: usize,
+) {
+    let gap = span.start.0.wrapping_sub(context.previous.end.0);
+    let prev_in_batch = prev == context.previous.start;
+    let mut flags = changes.min(SMALL_COUNT) as u8;
+    flags |= (shared.len().min(SMALL_COUNT) as u8) << SHARED_SHIFT;
     flags |= if prev_in_batch { FLAG_PREV_IN_BATCH } else { 0 };
     flags |= if gap == 0 { FLAG_FOLLOWS } else { 0 };
     out.push(flags);
     if gap != 0 {
         put_varint(out, gap);
     }
-    put_varint(out, meta.span.end.0.wrapping_sub(meta.span.start.0));
+    put_varint(out, span.end.0.wrapping_sub(span.start.0));
     if !prev_in_batch {
-        put_varint(out, meta.span.start.0.wrapping_sub(meta.prev.0));
+        put_varint(out, span.start.0.wrapping_sub(prev.0));
     }
-    if meta.shared.len() >= SMALL_COUNT {
-        put_varint(out, meta.shared.len() as u64);
+    if shared.len() >= SMALL_COUNT {
+        put_varint(out, shared.len() as u64);
     }
-    put_shared(out, &meta.shared);
-    if changes.len() >= SMALL_COUNT {
-        put_varint(out, changes.len() as u64);
+    if !shared.is_empty() {
+        put_shared(out, shared);
     }
-    changes.iter().for_each(|change| put_change(out, &mut context.key, change));
-    body.put(out);
-    context.previous = meta.span;
+    if changes >= SMALL_COUNT {
+        put_varint(out, changes as u64);
+    }
+    context.previous = span;
 }
 
 fn put_change(out: &mut Vec<u8>, before: &mut PageKey, change: &Change) {
@@ -264,6 +323,7 @@ fn put_change(out: &mut Vec<u8>, before: &mut PageKey, change: &Change) {
 }
 
 /// A key as the number of leading bytes it has in common with the one before, and the rest.
+#[inline(always)]
 fn put_key(out: &mut Vec<u8>, before: &mut PageKey, kind: u8, key: &PageKey) {
     let common = before.common_prefix(key);
     out.push(kind << PREFIX_BITS | common as u8);

@@ -20,6 +20,8 @@ mod parts;
 pub mod version;
 
 pub use batch::{Batch, BatchHeader, Change, Part, PartMeta};
+#[doc(hidden)]
+pub use batch_codec::AppliedPart;
 pub use codec::{CHANGES_MAX, PARTS_MAX, TEXT_BYTES_MAX};
 pub use error::WireError;
 #[doc(hidden)]

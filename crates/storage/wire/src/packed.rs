@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{BATCH_BYTES_MAX, Lsn};
 
 use crate::batch::{Batch, BatchHeader, Part};
-use crate::batch_codec::{Context, Format, RawHeader, put_part};
+use crate::batch_codec::{AppliedPart, Context, Format, RawHeader, put_applied, put_part};
 use crate::codec::{Reader, Wire};
 use crate::error::WireError;
 use crate::parts::PackedParts;
@@ -159,6 +159,14 @@ impl BatchBuilder {
     #[inline]
     pub fn push(&mut self, part: &Part) {
         put_part(&mut self.body, &mut self.context, part);
+        self.count += 1;
+    }
+
+    /// [`BatchBuilder::push`] for a borrowed part.
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_applied(&mut self, part: &AppliedPart<'_>) {
+        put_applied(&mut self.body, &mut self.context, part);
         self.count += 1;
     }
 

@@ -392,8 +392,24 @@ fn submit<R: Rules>(
         oracle.hold(writer.epoch(), &mut record, rng);
         *watermark += 1;
         oracle.submitted(writer.epoch(), &record, *watermark);
-        writer.submit(record, *watermark);
+        match applied_keys(&record) {
+            Some((group, keys, body)) => {
+                let pages = (&vec![group; keys.len()][..], &keys[..]);
+                writer.submit_applied((span, record.prev), pages, &body, *watermark);
+            }
+            None => writer.submit(record, *watermark),
+        }
     }
+}
+
+/// The group, pages and body of a record that has one part, if that is only applied.
+fn applied_keys(record: &Record) -> Option<(GroupId, Vec<types::PageKey>, Bytes)> {
+    let [(group, changes, body)] = &record.parts[..] else { return None };
+    let key = |change: &Change| match change {
+        Change::Apply(key) => Some(*key),
+        _ => None,
+    };
+    Some((*group, changes.iter().map(key).collect::<Option<_>>()?, body.clone()))
 }
 
 fn change(rng: &mut Rng) -> Change {

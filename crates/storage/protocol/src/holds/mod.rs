@@ -127,6 +127,25 @@ impl Holds {
         self.floor.map_or(0, |floor| self.end.bytes_since(floor))
     }
 
+    /// The highest end of a record to which [`Holds::append`] adds nothing, while no hold changes; zero if it may add
+    /// to any. Such records may be passed with [`Holds::skip_to`] instead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn idle_until(&self) -> Lsn {
+        let is_idle = self.floor.is_none()
+            && self.changed.is_empty()
+            && self.attached.is_empty()
+            && !self.interrupted;
+        if is_idle { self.review_after } else { Lsn::ZERO }
+    }
+
+    /// Passes a record that ends at or below [`Holds::idle_until`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn skip_to(&mut self, end: Lsn) {
+        self.end = end;
+    }
+
     /// Adds to the log's next record what holds it, and the changes that have been waiting. Every record of the
     /// volume passes through here, in order, before it is submitted.
     pub fn append(&mut self, record: &mut Record) {

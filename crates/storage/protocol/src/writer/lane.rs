@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::{
     Epoch, GroupId, Holder, Lsn, Members, MembershipEpoch, NodeId, SegmentId, Span, VolumeId,
 };
-use wire::{Batch, BatchBuilder, BatchHeader, Part};
+use wire::{Batch, BatchBuilder, BatchHeader};
 
 use super::{BATCH_BYTES_TARGET, GroupSetup, Held};
 use crate::rules::Rules;
@@ -150,18 +150,50 @@ impl Lane {
         }
     }
 
-    /// Adds a part to the open batch. No batch of several parts is longer than the target, which is
-    /// far below what nodes refuse, in bytes, parts and changes alike: a long part goes alone.
-    pub(super) fn push(&mut self, part: &Part, stamp: &Stamp) {
-        let bytes = part.bytes_estimate();
+    /// Whether a part of about so many bytes joins others in the open batch, and leaves it open.
+    #[inline]
+    pub(super) fn continues_with(&self, bytes: usize) -> bool {
+        self.open_bytes > 0 && self.open_bytes + bytes < BATCH_BYTES_TARGET
+    }
+
+    /// The open batch, for a part of about so many bytes to be added.
+    #[inline]
+    pub(super) fn room_for(&mut self, bytes: usize) -> &mut BatchBuilder {
+        self.open_bytes += bytes;
+        &mut self.open
+    }
+
+    /// Adds a part of about so many bytes to the open batch; true if a batch was closed. No batch of several parts is
+    /// longer than the target, which is far below what nodes refuse, in bytes, parts and changes alike: a long part goes alone.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        bytes: usize,
+        stamp: &Stamp,
+        put: impl FnOnce(&mut BatchBuilder),
+    ) -> bool {
+        let base = self.base;
         if self.open_bytes + bytes > BATCH_BYTES_TARGET {
             self.close(stamp);
         }
-        self.open_bytes += bytes;
-        self.open.push(part);
+        put(self.room_for(bytes));
         if self.open_bytes >= BATCH_BYTES_TARGET {
             self.close(stamp);
         }
+        self.base != base
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// The members that [`Lane::poll_send`] has something for.
+    pub(super) fn receivers(&self) -> impl Iterator<Item = NodeId> {
+        let end = self.first + self.kept.len() as u64;
+        let is_due = move |member: &&Member| {
+            !member.refuses && (member.announce || member.next.max(self.first) < end)
+        };
+        self.members.iter().filter(is_due).map(|member| member.holder.node)
     }
 
     pub(super) fn close(&mut self, stamp: &Stamp) {
@@ -180,7 +212,8 @@ impl Lane {
         self.settled < stamp.low_water.min(self.base)
     }
 
-    pub(super) fn announce(&mut self, stamp: &Stamp) {
+    /// True if the low-water mark has passed all closed batches.
+    pub(super) fn announce(&mut self, stamp: &Stamp) -> bool {
         let has_settled = self.has_settled(stamp);
         self.settled = stamp.low_water.min(self.base);
         for member in &mut self.members {
@@ -188,6 +221,7 @@ impl Lane {
             // One that is being rebuilt has no other occasion to say that it is full.
             member.announce |= behind || member.full == Some(false);
         }
+        self.settled == self.base
     }
 
     pub(super) fn ask(&mut self, node: NodeId) {

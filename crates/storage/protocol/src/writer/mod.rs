@@ -1,24 +1,26 @@
 //! The writer: records in, one batch a group out to the holders of its six places, acknowledgements in, VDL out.
 //!
 //! On the commit path. A batch is encoded once and shared by its six sends; an acknowledgement costs
-//! the sorting of six numbers and amortised constant time. Nothing scans what is outstanding.
+//! the sorting of six numbers and amortised constant time. Nothing scans what is outstanding, and only
+//! [`Writer::announce`] visits groups that have not changed (rule V321).
 //!
 //! A batch is kept until it is quorate *and* was sent to every member, the latter within
 //! [`KEPT_BYTES_MAX`] a group and [`KEPT_BYTES_ALL_MAX`] in all: a member that falls behind further is filled by its peers. A batch that
 //! is not quorate is never dropped, because nobody else may have it (rule V5).
 //!
-//! Reading order: this file (API), [`lane`] (one group's batches and members).
+//! Reading order: this file (API), [`lane`] (one group's batches and members), `applied` (borrowed records).
 
+mod applied;
 mod lane;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
 use bytes::Bytes;
 use quorum::Ledger;
 use smallvec::SmallVec;
 use types::{Epoch, GroupId, History, Lsn, Members, MembershipEpoch, NodeId, Span, VolumeId};
-use wire::{Change, Message, PackedBatch, Part, PartMeta, Refusal, SegmentReport};
+use wire::{BatchBuilder, Change, Message, PackedBatch, Part, PartMeta, Refusal, SegmentReport};
 
 use crate::rules::{Rules, Sound};
 use lane::{Lane, Stamp};
@@ -85,6 +87,16 @@ pub enum WriterState {
 pub struct Writer<R: Rules = Sound> {
     stamp: Stamp,
     ledger: Ledger,
+    /// The last record submitted.
+    last: Span,
+    /// The group of the run that `last` ends, if the ledger has yet to hear of that (rule V320).
+    run: Option<GroupId>,
+    /// Groups that may have an open batch.
+    open: BTreeSet<GroupId>,
+    /// Groups whose tail may differ from what [`Writer::take_tails`] last gave.
+    moving: BTreeSet<GroupId>,
+    /// Groups with batches above the low-water mark that they were last announced.
+    unsettled: BTreeSet<GroupId>,
     lanes: BTreeMap<GroupId, Lane>,
     links: BTreeMap<NodeId, Link>,
     state: WriterState,
@@ -96,8 +108,10 @@ pub struct Writer<R: Rules = Sound> {
 struct Link {
     up: bool,
     groups: Vec<GroupId>,
-    /// Where in `groups` the next send is looked for, so that all get their turn.
-    turn: usize,
+    /// Those that may have something to send.
+    due: BTreeSet<GroupId>,
+    /// From where on in `due` the next send is looked for, so that all get their turn.
+    turn: u32,
 }
 
 impl Writer {
@@ -127,6 +141,11 @@ impl<R: Rules> Writer<R> {
         let mut writer = Writer {
             stamp: Stamp { volume, epoch, vdl, low_water: Lsn::ZERO, watermark },
             ledger: Ledger::new(vdl),
+            last: vdl,
+            run: None,
+            open: BTreeSet::new(),
+            moving: BTreeSet::new(),
+            unsettled: BTreeSet::new(),
             lanes: BTreeMap::new(),
             links: BTreeMap::new(),
             state: WriterState::Running,
@@ -157,7 +176,49 @@ impl<R: Rules> Writer<R> {
         for (_, holder) in setup.members.holders() {
             self.links.entry(holder.node).or_default().groups.push(setup.group);
         }
+        self.unsettled.insert(setup.group);
         self.lanes.insert(setup.group, Lane::new(setup));
+    }
+
+    /// Notes which nodes a group has something for.
+    fn wake(&mut self, group: GroupId) {
+        for node in self.lanes.get(&group).into_iter().flat_map(Lane::receivers) {
+            if let Some(link) = self.links.get_mut(&node) {
+                link.due.insert(group);
+            }
+        }
+    }
+
+    /// A group has closed a batch.
+    fn closed(&mut self, group: GroupId) {
+        self.moving.insert(group);
+        self.unsettled.insert(group);
+        self.wake(group);
+    }
+
+    /// Adds a part of about so many bytes to a group.
+    #[inline]
+    fn push(&mut self, group: GroupId, bytes: usize, put: impl FnOnce(&mut BatchBuilder)) {
+        let lane = self.lanes.get_mut(&group).expect("a part's group is known");
+        if !lane.is_open() {
+            self.open.insert(group);
+        }
+        if lane.push(bytes, &self.stamp, put) {
+            self.closed(group);
+        }
+    }
+
+    /// Checks that a record is the next one.
+    #[inline]
+    fn check_link(&self, span: Span, prev: Lsn) {
+        let last = self.last;
+        assert_eq!(prev, last.start, "record {span} is not linked to {last}");
+        assert!(
+            span.start >= last.end && span.end > span.start,
+            "record {span} does not follow {last}"
+        );
+        // Zero links the volume's first record to nothing; a record there would be nothing's namesake.
+        assert!(span.start > Lsn::ZERO, "no record starts at zero");
     }
 
     /// A group's member set has changed; an older one than is known, or another group's, changes
@@ -181,6 +242,7 @@ impl<R: Rules> Writer<R> {
         for (_, holder) in members.holders() {
             self.links.entry(holder.node).or_default().groups.push(group);
         }
+        self.wake(group);
         gcl.is_some_and(|gcl| self.advance(group, gcl))
     }
 
@@ -200,13 +262,13 @@ impl<R: Rules> Writer<R> {
     /// waits before it submits more.
     #[must_use]
     pub fn lead_bytes(&self) -> u64 {
-        self.ledger.last().end.bytes_since(self.ledger.vdl().end)
+        self.last.end.bytes_since(self.ledger.vdl().end)
     }
 
     /// The last record submitted.
     #[must_use]
     pub fn submitted(&self) -> Span {
-        self.ledger.last()
+        self.last
     }
 
     /// Takes the next record of the log, and the engine's watermark with it in force (rule R6), which never
@@ -217,17 +279,15 @@ impl<R: Rules> Writer<R> {
     pub fn submit(&mut self, record: Record, watermark: u64) {
         self.stamp.watermark = self.stamp.watermark.max(watermark);
         let Record { span, prev, parts } = record;
-        let last = self.ledger.last();
-        assert_eq!(prev, last.start, "record {span} is not linked to {last}");
-        // Zero links the volume's first record to nothing; a record there would be nothing's namesake.
-        assert!(span.start > Lsn::ZERO, "no record starts at zero");
+        self.check_link(span, prev);
+        self.end_run();
+        self.last = span;
         self.ledger.record(span, parts.iter().map(|(group, ..)| *group));
         let groups: SmallVec<[GroupId; 4]> = parts.iter().map(|(group, ..)| *group).collect();
         for (group, changes, body) in parts {
             let shared = groups.iter().copied().filter(|other| *other != group).collect();
             let part = Part { meta: PartMeta { span, prev, shared }, changes, body };
-            let lane = self.lanes.get_mut(&group).expect("the ledger knows the group");
-            lane.push(&part, &self.stamp);
+            self.push(group, part.bytes_estimate(), |batch| batch.push(&part));
         }
     }
 
@@ -238,7 +298,13 @@ impl<R: Rules> Writer<R> {
 
     /// Closes what was submitted into one batch a group, ready to be sent to all six members.
     pub fn flush(&mut self) {
-        self.lanes.values_mut().for_each(|lane| lane.close(&self.stamp));
+        self.end_run();
+        while let Some(group) = self.open.pop_first() {
+            if let Some(lane) = self.lanes.get_mut(&group) {
+                lane.close(&self.stamp);
+            }
+            self.closed(group);
+        }
     }
 
     /// Tells the durable point, by an empty batch, to every member whose last batch told an older
@@ -246,14 +312,37 @@ impl<R: Rules> Writer<R> {
     /// that gossip fills is acknowledged only when the writer speaks again. To be called every few
     /// milliseconds while something is not durable, and now and then when idle.
     pub fn announce(&mut self) {
-        self.lanes.values_mut().for_each(|lane| lane.announce(&self.stamp));
+        let groups: Vec<GroupId> = self.lanes.keys().copied().collect();
+        groups.into_iter().for_each(|group| self.announce_to(group));
+    }
+
+    /// [`Writer::announce`], but only to the groups of which the low-water mark has passed more; true if there are any.
+    #[doc(hidden)]
+    pub fn announce_low_water(&mut self) -> bool {
+        let groups: Vec<GroupId> = self.newly_settled().collect();
+        groups.iter().for_each(|group| self.announce_to(*group));
+        !groups.is_empty()
+    }
+
+    fn newly_settled(&self) -> impl Iterator<Item = GroupId> {
+        let has_settled = |group: &GroupId| {
+            self.lanes.get(group).is_some_and(|lane| lane.has_settled(&self.stamp))
+        };
+        self.unsettled.iter().copied().filter(has_settled)
+    }
+
+    fn announce_to(&mut self, group: GroupId) {
+        if self.lanes.get_mut(&group).is_some_and(|lane| lane.announce(&self.stamp)) {
+            self.unsettled.remove(&group);
+        }
+        self.wake(group);
     }
 
     /// Whether the low-water mark has passed more of some group since the last [`Writer::announce`].
     /// The members of a quiet group compact it only once they know.
     #[must_use]
     pub fn has_unannounced_low_water(&self) -> bool {
-        self.lanes.values().any(|lane| lane.has_settled(&self.stamp))
+        self.newly_settled().next().is_some()
     }
 
     /// Has the node asked by an announcement how far it is, though nothing may be new: what it answers
@@ -261,8 +350,11 @@ impl<R: Rules> Writer<R> {
     pub fn ask(&mut self, node: NodeId) {
         let Some(link) = self.links.get(&node) else { return };
         let lane = link.groups.iter().find(|group| !self.is_rebuilt(**group, node)).copied();
-        if let Some(lane) = lane.and_then(|group| self.lanes.get_mut(&group)) {
+        if let Some((group, lane)) =
+            lane.and_then(|group| Some((group, self.lanes.get_mut(&group)?)))
+        {
             lane.ask(node);
+            self.wake(group);
         }
     }
 
@@ -283,6 +375,7 @@ impl<R: Rules> Writer<R> {
     pub fn link_up(&mut self, node: NodeId) {
         let link = self.links.entry(node).or_default();
         link.up = true;
+        link.due.extend(&link.groups);
         for group in &link.groups {
             if let Some(lane) = self.lanes.get_mut(group) {
                 lane.start_over(node);
@@ -314,14 +407,13 @@ impl<R: Rules> Writer<R> {
             return None;
         }
         let link = self.links.get_mut(&node).filter(|link| link.up)?;
-        for _ in 0..link.groups.len() {
-            let group = link.groups[link.turn % link.groups.len()];
-            link.turn = link.turn.wrapping_add(1);
-            if let Some(bytes) =
-                self.lanes.get_mut(&group).and_then(|lane| lane.poll_send(node, &self.stamp))
-            {
+        while let Some(&group) = link.due.range(GroupId(link.turn)..).next().or(link.due.first()) {
+            let lane = self.lanes.get_mut(&group);
+            if let Some(bytes) = lane.and_then(|lane| lane.poll_send(node, &self.stamp)) {
+                link.turn = group.0.wrapping_add(1);
                 return Some(bytes);
             }
+            link.due.remove(&group);
         }
         None
     }
@@ -333,11 +425,16 @@ impl<R: Rules> Writer<R> {
             return false;
         }
         let Some(lane) = self.lanes.get_mut(&group) else { return false };
+        let was_adopted = lane.is_adopted(node);
         let gcl = lane.on_ack::<R>(node, held);
+        if !was_adopted {
+            self.wake(group);
+        }
         gcl.is_some_and(|gcl| self.advance(group, gcl))
     }
 
     fn advance(&mut self, group: GroupId, gcl: Lsn) -> bool {
+        self.end_run();
         let moved = self.ledger.advance(group, gcl);
         if moved {
             self.stamp.vdl = self.ledger.vdl();
@@ -420,10 +517,19 @@ impl<R: Rules> Writer<R> {
     }
 
     /// End of the group's last part at or below `read_point`: exact for the VDL and above, never too
-    /// low below it.
+    /// low below it. (Above it, only the ends of runs count: rule V320.)
     #[must_use]
     pub fn group_tail_at(&self, group: GroupId, read_point: Lsn) -> Lsn {
         self.ledger.tail_at(group, read_point)
+    }
+
+    /// Gives the groups whose last part at or below the VDL may be another than at the last call, each with that part's end.
+    #[doc(hidden)]
+    pub fn take_tails(&mut self, mut take: impl FnMut(GroupId, Lsn)) {
+        self.moving.retain(|group| {
+            take(*group, self.ledger.tail(*group));
+            self.ledger.tail(*group) < self.ledger.last_part(*group) || self.run == Some(*group)
+        });
     }
 
     /// Members known to hold the group up to `complete_to`.
@@ -452,7 +558,15 @@ impl<R: Rules> Writer<R> {
         self.ledger.invariants();
         assert_eq!(self.stamp.vdl, self.ledger.vdl());
         for (group, lane) in &self.lanes {
-            lane.invariants(self.ledger.gcl(*group), self.ledger.last_part(*group));
+            let last_part = if self.run == Some(*group) {
+                self.last.end
+            } else {
+                self.ledger.last_part(*group)
+            };
+            lane.invariants(self.ledger.gcl(*group), last_part);
+            assert!(!lane.is_open() || self.open.contains(group));
+            assert!(!lane.has_settled(&self.stamp) || self.unsettled.contains(group));
+            assert!(lane.receivers().all(|node| self.links[&node].due.contains(group)));
         }
     }
 }

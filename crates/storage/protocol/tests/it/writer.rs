@@ -340,3 +340,39 @@ fn a_node_that_is_asked_gets_an_announcement_though_nothing_is_new() {
     assert!(matches!(&batches[..], [one] if one.parts.is_empty() && one.header.last == end));
     assert!((0..6).all(|index| sent(&mut writer, index).is_empty()));
 }
+
+#[test]
+fn a_run_is_durable_with_its_batch_and_not_before_the_records_below_it() {
+    let mut writer = writer();
+    let mut run = |group, records| {
+        for _ in 0..records {
+            let last = writer.submitted();
+            let link = (Span { start: last.end, end: last.end.plus(10) }, last.start);
+            writer.submit_applied(link, (&[group], &[PageKey::MIN]), &[7; 1_000], 7);
+            writer.invariants();
+        }
+        writer.submitted().end
+    };
+    let (first, second, third) = (run(ONE, 100), run(TWO, 3), run(ONE, 2));
+    writer.flush();
+    let ends: Vec<Lsn> = sent(&mut writer, 0).iter().map(|batch| batch.header.last).collect();
+    let full = *ends.iter().find(|end| **end < first).expect("a batch closed within the first run");
+    let mut tails = std::collections::BTreeMap::new();
+    for (group, scl, durable, tail) in
+        [(ONE, full, full, full), (ONE, third, first, first), (TWO, second, third, third)]
+    {
+        for index in 0..4 {
+            writer.on_ack(
+                node(index),
+                group,
+                EPOCH,
+                Held { scl, since: MembershipEpoch(1), full: true },
+            );
+        }
+        writer.invariants();
+        writer.take_tails(|group, tail| tails.extend([(group, tail)]));
+        assert_eq!((writer.vdl().end, tails[&ONE]), (durable, tail));
+    }
+    assert_eq!(tails[&TWO], second);
+    writer.take_tails(|group, _| panic!("group {group} has not changed"));
+}
