@@ -1,5 +1,5 @@
 //! Moves the low-water mark of volumes without a writer, so that their segments are compacted and encrypted too (rule
-//! N26).
+//! N26), and ends the holds of abandoned scans (N320).
 //!
 //! The durable point that becomes the mark is noted long before the control plane is asked about replicas. Whoever
 //! starts to read after that answer reads at or above it, however late the answer is acted on.
@@ -15,7 +15,7 @@ use crate::net::channels::{LOG_LOOP, Mail, Post};
 use crate::shared::Shared;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// As old as a durable point that a writer makes the mark. Readers without a hold, such as archivers, rely on it.
+/// A reader without a hold has this long. Without a writer there is no load that would gain from less.
 const DURABLE_FOR: Duration = Duration::from_secs(8);
 
 /// The segments whose mark is below their durable point: that point, and since when it has stood still.
@@ -47,7 +47,11 @@ fn marks(segments: &[(SegmentId, Lsn)], idle: &[IdleVolume]) -> Vec<(SegmentId, 
 /// Runs until the node stops. Nobody waits for it, so it does not keep the store open.
 pub(crate) fn run(shared: &Weak<Shared>, post: &Post, control: &Client) {
     let running = || shared.upgrade().filter(|shared| !shared.stopping());
-    let look = || running().map(|shared| shared.above_low_water());
+    let look = || {
+        let shared = running()?;
+        shared.scan_holds.sweep(&shared.store);
+        Some(shared.above_low_water())
+    };
     let mut waiting = Waiting::default();
     while let Some(segments) = look() {
         let due = waiting.update(&segments, Instant::now());

@@ -58,7 +58,11 @@ pub(crate) fn answer(
             shared.metrics.scans.inc();
             let bytes_max = (bytes_max as usize).min(ANSWER_BYTES_MAX);
             shared.may_read(segment, complete_to).and_then(|()| {
+                shared.scan_holds.take(&shared.store, segment, read_point);
                 let found = shared.store.scan(segment, &from, &to, read_point, bytes_max);
+                if matches!(found, Ok((_, None))) {
+                    shared.scan_holds.finish(&shared.store, segment, read_point);
+                }
                 let (entries, next) = found.map_err(|error| error.refusal(read_point))?;
                 Ok(Message::Entries { entries, next })
             })
@@ -122,6 +126,10 @@ fn read_pages(
             PageAnswer::Page { bytes, .. } => room = room.saturating_sub(bytes.len()),
             PageAnswer::Absent => {}
             PageAnswer::Failed(refusal) if is_not_downloaded(refusal) => {}
+            // A hedged request that another member has long answered, or a reader that tries again at a later point.
+            PageAnswer::Failed(refusal @ Refusal::Forgotten { .. }) => {
+                tracing::debug!(%segment, %key, %refusal, "page read came too late");
+            }
             PageAnswer::Failed(refusal) => {
                 shared.metrics.page_failures.inc();
                 wake_for(shared, refusal);

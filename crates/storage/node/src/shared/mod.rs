@@ -4,6 +4,7 @@ mod disk_reads;
 mod followers;
 mod images;
 pub(crate) mod key_status;
+mod scan_holds;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use self::disk_reads::DiskReads;
 use self::followers::Followers;
 use self::images::Images;
 use self::key_status::EncryptionStatus;
+use self::scan_holds::ScanHolds;
 use self::writers::Writers;
 use crate::metadata::{self, Metadata};
 use crate::metrics::NodeMetrics;
@@ -42,6 +44,7 @@ pub(crate) struct Shared {
     pub(crate) followers: Followers,
     pub(crate) images: Images,
     pub(crate) disk_reads: DiskReads,
+    pub(crate) scan_holds: ScanHolds,
     pub(crate) saver: OnceLock<Saver>,
     /// For the next heartbeat.
     pub(crate) unbuildable: Mutex<Vec<registry::UnbuildablePages>>,
@@ -76,6 +79,7 @@ impl Shared {
             followers: Followers::default(),
             images: Images::new(),
             disk_reads: DiskReads::default(),
+            scan_holds: ScanHolds::default(),
             saver: OnceLock::new(),
             unbuildable: Mutex::default(),
             accounts,

@@ -5,3 +5,4 @@ mod common;
 mod disks;
 mod limits;
 mod pacing;
+mod scan_holds;

@@ -5,7 +5,7 @@
 //! linger and are ignored. While a flush is under way its versions stand still in `frozen`, which a
 //! void cannot reach (S6). One lock holds all of it, so a reader sees one moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
 use std::sync::Arc;
@@ -77,6 +77,9 @@ pub(crate) struct Index {
     pub(crate) held_back: u32,
     /// Nothing above the lowest of these is flushed: clones are being made there.
     pub(crate) flush_limits: Vec<Lsn>,
+    /// The highest low-water mark told. The one in `state` stays at or below the `read_holds`.
+    told_low_water: Lsn,
+    read_holds: BTreeSet<Lsn>,
 }
 
 impl Index {
@@ -89,6 +92,8 @@ impl Index {
         let mut links = Links::default();
         links.restart(flushed);
         Index {
+            told_low_water: state.low_water,
+            read_holds: BTreeSet::new(),
             state,
             applied: Position::default(),
             state_at: Position::default(),
@@ -135,8 +140,21 @@ impl Index {
         if vdl.end > state.vdl.end {
             state.vdl = vdl;
         }
-        state.low_water = state.low_water.max(low_water);
+        self.told_low_water = self.told_low_water.max(low_water);
+        let held = self.read_holds.first().copied().unwrap_or(Lsn::MAX);
+        state.low_water = state.low_water.max(self.told_low_water.min(held));
         state.watermark = state.watermark.max(watermark);
+    }
+
+    /// Keeps the low-water mark at or below a read point; false if it has passed that.
+    pub(crate) fn hold(&mut self, read_point: Lsn) -> bool {
+        let is_in_time = read_point >= self.state.low_water.max(self.horizon);
+        is_in_time && self.read_holds.insert(read_point)
+    }
+
+    pub(crate) fn release(&mut self, read_point: Lsn) {
+        self.read_holds.remove(&read_point);
+        self.advance(Span::ZERO, Lsn::ZERO, 0);
     }
 
     /// Takes a batch that the log now holds. Parts already known only change place.
@@ -243,8 +261,8 @@ impl Index {
         if state.full && !self.state.full {
             self.lost = None;
         }
-        self.state = state.clone();
-        self.advance(vdl, low_water, watermark);
+        self.state = SegmentState { low_water, ..state.clone() };
+        self.advance(vdl, state.low_water, watermark);
         if changed {
             self.void();
         }

@@ -3,6 +3,7 @@
 //! Reading order: `image` (pages that are not downloaded yet), `page`, `many`, `scan`, `chain`.
 
 mod chain;
+mod hold;
 mod image;
 mod many;
 mod page;
