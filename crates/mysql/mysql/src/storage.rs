@@ -15,7 +15,7 @@ use innodb::log::PageId;
 use link::Party;
 use registry::VolumeInfo;
 use types::{GroupId, Lsn, PageKey, SegmentId, VolumeId};
-use volume::{HedgedReader, NodeReader, ReadAt, Route, Standing, Standings, VolumeState};
+use volume::{HedgedReader, NodeReader, ReadAt, ReadHold, Route, Standing, Standings, VolumeState};
 
 use crate::activity::Activity;
 use crate::catalog::{Catalog, FIRST_GROUP, lock};
@@ -121,6 +121,14 @@ impl Storage {
         }
     }
 
+    /// Keeps the routes that are given from now on readable. A replica's heartbeats do that for its pins.
+    fn hold(&self) -> Option<ReadHold<'_>> {
+        match &self.view {
+            View::Durable(state) => Some(state.hold_reads()),
+            View::Pinned(..) => None,
+        }
+    }
+
     /// How to read group 0.
     pub fn first_route(&self) -> anyhow::Result<Route> {
         self.route(FIRST_GROUP)
@@ -136,6 +144,7 @@ impl Storage {
     }
 
     pub fn activity(&self) -> anyhow::Result<Activity> {
+        let _hold = self.hold();
         self.activity_at(&self.first_route()?)
     }
 
@@ -149,6 +158,7 @@ impl Storage {
         keys: Range<PageKey>,
         take: &mut dyn FnMut(PageKey, Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let _hold = self.hold();
         self.scan_at(&self.first_route()?, keys, take)
     }
 
@@ -214,10 +224,12 @@ impl Storage {
         let read =
             |route: Route| self.reader.pages(segment, &route, keys).map_err(|why| anyhow!(why));
         loop {
+            let hold = self.hold();
             let error = match self.route(group).and_then(read) {
                 Ok(pages) => return Ok(pages),
                 Err(error) => error.context(format!("cannot read pages from group {group}")),
             };
+            drop(hold);
             if stop() {
                 return Err(error);
             }

@@ -4,7 +4,7 @@
 //! that it changes. [`Session`] puts the parts together for one thread; `examples/put_and_get.rs` shows it. A
 //! daemon with threads of its own uses the parts directly.
 //!
-//! Reading order: [`connections`], [`membership`], [`open`], [`lease`], [`state`], [`mod@write`], [`read`], [`session`], [`repair`].
+//! Reading order: [`connections`], [`membership`], [`open`], [`lease`], `read_hold`, [`state`], [`mod@write`], [`read`], [`session`], [`repair`].
 
 pub mod connections;
 pub mod lease;
@@ -12,6 +12,7 @@ pub mod membership;
 pub mod metrics;
 pub mod open;
 pub mod read;
+mod read_hold;
 pub mod repair;
 pub mod session;
 pub mod state;
@@ -28,6 +29,8 @@ pub use read::held::HeldPages;
 pub use read::log::{LogReader, LogRecord};
 pub use read::pages::{HedgedReader, Route};
 pub use read::scan::{NodeReader, ReadAt};
+#[doc(hidden)]
+pub use read_hold::ReadHold;
 pub use repair::repair_idle;
 pub use session::Session;
 pub use state::{GroupView, Positions, VolumeState};

@@ -163,6 +163,7 @@ impl Session {
         group: GroupId,
         keys: &[PageKey],
     ) -> anyhow::Result<Vec<Option<Bytes>>> {
+        let _hold = self.state.hold_reads();
         let read = self.pages.pages(self.state.segment(group), &self.state.route(group), keys);
         read.map_err(|why| anyhow!("cannot read from group {group}: {why}"))
     }

@@ -13,6 +13,7 @@ use types::{Epoch, GroupId, Lsn, NodeId, SegmentId, Span, VolumeId};
 
 use crate::lease::Lease;
 use crate::read::pages::Route;
+use crate::read_hold::{ReadHold, ReadHolds};
 
 /// One group as a reader of pages needs it.
 #[derive(Debug, Clone, Default)]
@@ -67,6 +68,9 @@ pub struct VolumeState {
     hold: AtomicU64,
     /// The durable point when that was last set.
     hold_set_at: AtomicU64,
+    /// A replica that `hold` does not cover reads at or above this.
+    hold_confirmed: AtomicU64,
+    reads: ReadHolds,
     /// When the epoch was confirmed last.
     lease: Mutex<Lease>,
     unanswered: AtomicBool,
@@ -93,6 +97,8 @@ impl VolumeState {
             shipped: AtomicU64::new(0),
             hold: AtomicU64::new(u64::MAX),
             hold_set_at: AtomicU64::new(positions.vdl.end.0),
+            hold_confirmed: AtomicU64::new(0),
+            reads: ReadHolds::default(),
             lease: Mutex::default(),
             unanswered: AtomicBool::new(false),
             is_tailed: AtomicBool::new(false),
@@ -136,6 +142,19 @@ impl VolumeState {
     pub fn set_hold(&self, hold: Option<Lsn>) {
         self.hold.store(hold.unwrap_or(Lsn::MAX).0, Ordering::Relaxed);
         self.hold_set_at.store(self.vdl().end.0, Ordering::Relaxed);
+    }
+
+    /// Notes that the last [`VolumeState::set_hold`] covers every replica that had attached when `durable` was the
+    /// durable point. Up to there the low-water mark may follow closely (rule D320).
+    #[doc(hidden)]
+    pub fn confirm_hold(&self, durable: Lsn) {
+        self.hold_confirmed.fetch_max(durable.0, Ordering::Release);
+    }
+
+    /// Keeps the low-water mark from passing the read point of any later [`VolumeState::route`] (rule D321).
+    #[doc(hidden)]
+    pub fn hold_reads(&self) -> ReadHold<'_> {
+        self.reads.take(|| self.vdl().end)
     }
 
     /// Bytes of log that have become durable since [`VolumeState::set_hold`].

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use registry::{AddGroup, Client, GroupInfo, HeartbeatAnswer, InstanceHeartbeat};
-use types::{GroupId, NodeId, REPLICA_BEHIND_BYTES_MAX};
+use types::{GroupId, Lsn, NodeId, REPLICA_BEHIND_BYTES_MAX};
 use volume::{VolumeLog, VolumeState};
 
 use crate::roles::region;
@@ -154,7 +154,7 @@ fn watched_heartbeat(writer: &impl Writer, watchdog: Option<&Watchdog>) {
     let answer = region::heartbeat(control, &beat);
     writer.after_heartbeat();
     state.announce_promptly(region::is_global() || writer.is_tailed());
-    hold_back(state, answer.as_ref().ok());
+    hold_back(state, answer.as_ref().ok(), positions.vdl.end);
     match answer {
         Ok(answer) if answer.epoch > epoch => {
             let reason = format!("the control plane says that epoch {} is open", answer.epoch);
@@ -177,10 +177,13 @@ fn watched_heartbeat(writer: &impl Writer, watchdog: Option<&Watchdog>) {
 }
 
 /// Keeps the page versions that replicas still read. Without answers, it keeps them for a bounded amount of
-/// further log (D226).
-fn hold_back(state: &VolumeState, answer: Option<&HeartbeatAnswer>) {
+/// further log (D226). `durable` is the durable point from before the heartbeat was sent.
+fn hold_back(state: &VolumeState, answer: Option<&HeartbeatAnswer>, durable: Lsn) {
     match answer {
-        Some(answer) => state.set_hold(answer.hold),
+        Some(answer) => {
+            state.set_hold(answer.hold);
+            state.confirm_hold(durable);
+        }
         None if state.log_since_hold_was_set() > REPLICA_BEHIND_BYTES_MAX => state.set_hold(None),
         None => {}
     }

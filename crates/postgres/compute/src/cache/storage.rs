@@ -8,8 +8,8 @@ use daemon::CacheStats;
 use link::Party;
 use pgwal::keys::{Fork, Key, Rel};
 use types::{GroupId, Lsn, PageKey, SegmentId, VolumeId};
-use volume::HedgedReader;
 pub use volume::Route;
+use volume::{HedgedReader, ReadHold};
 
 use crate::cache::source::{FetchError, PageSource};
 use crate::cache::unbuildable::placeholder;
@@ -40,6 +40,12 @@ pub trait VolumeView: Send + Sync {
     /// Whether the server verifies data checksums.
     fn has_checksums(&self) -> bool {
         false
+    }
+
+    /// Keeps the routes that are given from now on readable. A replica's heartbeats do that instead.
+    #[doc(hidden)]
+    fn hold_reads(&self) -> Option<ReadHold<'_>> {
+        None
     }
 
     /// How to read from a group now.
@@ -75,6 +81,7 @@ impl StorageReader {
         read: Read<T>,
     ) -> Result<Vec<Option<T>>, String> {
         let segment = SegmentId { volume: self.view.volume(), group };
+        let _hold = self.view.hold_reads();
         read(&self.nodes, segment, &self.view.route(group), keys)
     }
 

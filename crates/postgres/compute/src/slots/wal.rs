@@ -68,6 +68,7 @@ impl HeldWal {
     /// The held records with bytes in `start..end`; `None` when there are none.
     fn records(&self, start: Lsn, end: Lsn) -> anyhow::Result<Option<Vec<LogRecord>>> {
         let floor = || self.shared.router().catalog.holds.floor();
+        let _hold = self.shared.hold_reads();
         let mut nodes = NodeReader::new(self.party.clone(), self.shared.addresses());
         let mut pages = HeldPages::new(&mut nodes, || {
             let (read_point, complete_to, readers) = self.shared.readers(holds::GROUP);

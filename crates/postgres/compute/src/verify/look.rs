@@ -46,6 +46,9 @@ pub struct Progress {
     pub differing: u64,
 }
 
+/// How many newer read points are tried for a page. The low-water mark can pass one within a second.
+const READ_POINTS_MAX: usize = 5;
+
 /// What a look needs, and what it finds.
 pub struct Look<'a> {
     /// The writer's files.
@@ -316,12 +319,19 @@ impl Look<'_> {
         fork: Fork,
         blocks: &[u32],
     ) -> anyhow::Result<Vec<Stored>> {
-        let found = self.storage.blocks(catalog, rel, fork, blocks)?;
-        if !found.iter().any(|page| matches!(page, Stored::Refused(_))) {
-            return Ok(found);
+        let mut found = self.storage.blocks(catalog, rel, fork, blocks)?;
+        for _ in 0..READ_POINTS_MAX {
+            if !found.iter().any(|page| matches!(page, Stored::Refused(_))) {
+                break;
+            }
+            let before = self.storage.read_point();
+            self.storage.move_to((self.newer)()?)?;
+            found = self.storage.blocks(catalog, rel, fork, blocks)?;
+            if self.storage.read_point() == before {
+                break;
+            }
         }
-        self.storage.move_to((self.newer)()?)?;
-        self.storage.blocks(catalog, rel, fork, blocks)
+        Ok(found)
     }
 }
 

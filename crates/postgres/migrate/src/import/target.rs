@@ -96,6 +96,7 @@ impl<'a> Target<'a> {
         let (positions, watermark, info) =
             (volume.positions(), volume.opened.watermark, volume.info);
         let owner = Arc::new(VolumeState::new(info.id, Epoch(info.epoch), positions));
+        owner.confirm_hold(types::Lsn::MAX); // no replica can attach to an unfinished volume
         let log =
             VolumeLog::new(volume.links, volume.opened, &info.groups, owner, LogMetrics::default());
         let target =
