@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,8 +24,15 @@ const KINDS: [(&str, &str); 8] = [
     ("load", "ingest"),
     ("read", "ingest"),
 ];
-/// The daemon's share of a miss, from an example of `compute`. Building that takes minutes, so it is not in CI.
-const MISS: (&str, &str) = ("miss", "miss");
+/// The daemon's share of a miss and its shipping of a WAL record, from examples of `compute`. Building that takes
+/// minutes, so they are not in CI.
+const DAEMON: [(&str, &str); 5] = [
+    ("miss", "miss"),
+    ("ship-copy", "ship"),
+    ("ship-insert", "ship"),
+    ("ship-update", "ship"),
+    ("ship-tpcb", "ship"),
+];
 const TIMES: [u64; 2] = [1, 5];
 /// How much a count may grow, in percent: other processors take other ways through `memcpy`.
 const TOLERANCE: f64 = 5.0;
@@ -37,11 +44,14 @@ pub fn run(root: &Path, all: bool, record: bool) -> Result<Vec<String>> {
         // With the binary's package, so that `make build` has compiled the dependencies already.
         build(
             root,
-            "-p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim -p sixfold-compute --example miss",
+            "-p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim -p sixfold-compute --example miss --example ship",
         )?;
+        // Its first run records the WAL, which is not to be counted.
+        let recorded = Command::new(program(root, "ship")).args(["ship-copy", "0"]).output()?;
+        ensure!(recorded.status.success(), "ship: {}", String::from_utf8_lossy(&recorded.stderr));
     }
     let mut counts = BTreeMap::new();
-    for (kind, example) in KINDS.into_iter().chain(all.then_some(MISS)) {
+    for (kind, example) in KINDS.into_iter().chain(DAEMON.into_iter().filter(|_| all)) {
         counts.insert(kind.to_owned(), per_item(root, example, kind)?);
     }
     let path = root.join(RECORD);
@@ -94,13 +104,16 @@ fn per_item(root: &Path, example: &str, kind: &str) -> Result<f64> {
     Ok((all / items as f64 * 10.0).round() / 10.0)
 }
 
+fn program(root: &Path, example: &str) -> PathBuf {
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    root.join(target).join("release/examples").join(example)
+}
+
 /// Instructions of a whole run, and the items that one time is.
 fn counted(root: &Path, example: &str, kind: &str, times: u64) -> Result<(u64, u64)> {
-    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-    let program = root.join(target).join("release/examples").join(example);
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-        .arg(&program)
+        .arg(program(root, example))
         .args([kind, &times.to_string()])
         .output()
         .context("cannot run valgrind (apt-get install valgrind)")?;

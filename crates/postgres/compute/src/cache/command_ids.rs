@@ -55,7 +55,8 @@ impl Users {
         if self.newest <= log.running().1 {
             return false;
         }
-        while self.known.first().is_some_and(|xid| !log.is_running(*xid)) {
+        // Misses wait for the caller's lock.
+        while self.known.first().is_some_and(|xid| log.has_surely_stopped(*xid)) {
             self.known.pop_first();
         }
         self.has_unknown || !self.known.is_empty()

@@ -98,6 +98,12 @@ pub trait Log: Send + Sync {
         true
     }
 
+    /// The opposite of [`Log::is_running`], or false if finding out would mean waiting.
+    #[doc(hidden)]
+    fn has_surely_stopped(&self, xid: u32) -> bool {
+        !self.is_running(xid)
+    }
+
     /// The transactions for which fetched pages may get hint bits. A replica sets none.
     #[doc(hidden)]
     fn ended(&self) -> Option<Arc<Ended>> {

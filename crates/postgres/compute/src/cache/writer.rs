@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use pgwal::keys::{Fork, Rel};
 use types::{GroupId, Lsn, VolumeId};
-use volume::VolumeState;
+use volume::{ReadHold, VolumeState};
 
 use crate::cache::source::{FetchError, Log};
 use crate::cache::storage::{Route, VolumeView};
@@ -20,11 +20,15 @@ impl VolumeView for Shared {
     }
 
     fn group_of(&self, rel: Rel, fork: Fork, block: u32) -> Result<Option<GroupId>, FetchError> {
-        Ok(self.router().catalog.group_of(rel, fork, block))
+        Ok(self.extents.group_of(rel, fork, block))
     }
 
     fn has_checksums(&self) -> bool {
-        self.router().catalog.dialect().checksums
+        self.has_checksums
+    }
+
+    fn hold_reads(&self) -> Option<ReadHold<'_>> {
+        Some(VolumeState::hold_reads(self))
     }
 
     fn route(&self, group: GroupId) -> Route {
@@ -72,7 +76,11 @@ impl Log for WriterLog {
         self.shared.router().xids.may_be_running(xid)
     }
 
+    fn has_surely_stopped(&self, xid: u32) -> bool {
+        self.shared.try_router().is_some_and(|router| !router.xids.may_be_running(xid))
+    }
+
     fn ended(&self) -> Option<Arc<Ended>> {
-        Some(self.shared.router().xids.ended())
+        Some(self.shared.ended())
     }
 }

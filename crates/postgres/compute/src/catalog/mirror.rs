@@ -8,6 +8,8 @@
 //! Pure: no I/O. The catalog's pages that redo keeps (SLRU pages, counters) are not mirrored.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use daemon::ExtentAllocator;
@@ -15,6 +17,7 @@ use pgwal::keys::{Fork, Key, Kind, Rel, database_range, fork_range, relation_ran
 use types::{GroupId, PageKey};
 
 use crate::catalog::changes::{CATALOG, Draft};
+use crate::catalog::extent_map::{ExtentMap, Published};
 
 /// Bytes of a block.
 pub const BLOCK_BYTES: u64 = 8192;
@@ -95,8 +98,11 @@ pub struct Catalog {
     pub(super) files: BTreeMap<u32, Bytes>,
     /// Pages assigned to each group, by length of the forks that lie there.
     filled: BTreeMap<GroupId, u64>,
+    /// Their sum.
+    pages: u64,
     /// The volume's log holds, which group 0 stores too. Only a writer loads them.
     pub(crate) holds: protocol::Holds,
+    published: Published,
 }
 
 /// Blocks of an extent in a volume whose groups take `group_bytes`.
@@ -121,7 +127,9 @@ impl Catalog {
             copies: BTreeMap::new(),
             files: BTreeMap::new(),
             filled: groups.into_iter().map(|group| (group, 0)).collect(),
+            pages: 0,
             holds: protocol::Holds::default(),
+            published: Published::default(),
         }
     }
 
@@ -182,9 +190,24 @@ impl Catalog {
     pub fn loaded(&mut self) {
         self.forks.retain(|_, info| info.blocks.is_some());
         self.filled.values_mut().for_each(|pages| *pages = 0);
+        self.pages = 0;
         for info in self.forks.values() {
-            count(&mut self.filled, info, self.extent_blocks, 0, info.blocks.unwrap_or(0), true);
+            count(
+                (&mut self.filled, &mut self.pages),
+                info,
+                self.extent_blocks,
+                0,
+                info.blocks.unwrap_or(0),
+                true,
+            );
         }
+    }
+
+    /// A map of the extents that follows this catalog's changes from now on.
+    pub(crate) fn publish_extents(&mut self) -> Arc<ExtentMap> {
+        let forks = self.forks.iter().filter(|(_, info)| !info.extents.is_empty());
+        let forks = forks.map(|(name, info)| (*name, info.extents.clone())).collect();
+        Arc::clone(self.published.0.insert(Arc::new(ExtentMap::new(self.extent_blocks, forks))))
     }
 
     // ---- what exists ----
@@ -200,6 +223,20 @@ impl Catalog {
     pub fn group_of(&self, rel: Rel, fork: Fork, block: u32) -> Option<GroupId> {
         let index = (block / self.extent_blocks) as usize;
         self.forks.get(&(rel, fork))?.extents.get(index).copied().flatten()
+    }
+
+    /// The existing blocks of this block's extent, and their group. `None` if writing the block would change the catalog.
+    pub(crate) fn extent_of(
+        &self,
+        rel: Rel,
+        fork: Fork,
+        block: u32,
+    ) -> Option<(Range<u32>, GroupId)> {
+        let info = self.forks.get(&(rel, fork))?;
+        let blocks = info.blocks.filter(|blocks| block < *blocks)?;
+        let group = (*info.extents.get((block / self.extent_blocks) as usize)?)?;
+        let first = block - block % self.extent_blocks;
+        Some((first..blocks.min(first.saturating_add(self.extent_blocks)), group))
     }
 
     /// Every fork and its length in blocks.
@@ -253,11 +290,8 @@ impl Catalog {
     /// A record writes this block: gives it an extent and lets the fork reach it.
     pub fn touch(&mut self, draft: &mut Draft, rel: Rel, fork: Fork, block: u32) -> GroupId {
         // Nearly every record changes a block that is there already.
-        if let Some(info) = self.forks.get(&(rel, fork))
-            && info.blocks.is_some_and(|blocks| block < blocks)
-            && let Some(Some(group)) = info.extents.get((block / self.extent_blocks) as usize)
-        {
-            return *group;
+        if let Some((_, group)) = self.extent_of(rel, fork, block) {
+            return group;
         }
         let room = self.allocator();
         let extent_blocks = self.extent_blocks;
@@ -268,13 +302,21 @@ impl Catalog {
             None => {
                 let place = room.place(&self.filled);
                 set_extent(info, index, place);
+                self.published.set((rel, fork), &info.extents);
                 let key = Key::Extent(rel, fork, block / extent_blocks);
                 draft.put(key, place.0.to_le_bytes().to_vec());
                 // Blocks of the extent below the fork's end, unwritten until now, lie there too.
                 let first = block - block % extent_blocks;
                 let end = info.blocks.unwrap_or(0).min(first.saturating_add(extent_blocks));
                 if end > first {
-                    count(&mut self.filled, info, extent_blocks, first, end, true);
+                    count(
+                        (&mut self.filled, &mut self.pages),
+                        info,
+                        extent_blocks,
+                        first,
+                        end,
+                        true,
+                    );
                 }
                 place
             }
@@ -282,7 +324,14 @@ impl Catalog {
         let old = info.blocks;
         if old.is_none_or(|blocks| block >= blocks) {
             info.blocks = Some(block + 1);
-            count(&mut self.filled, info, extent_blocks, old.unwrap_or(0), block + 1, true);
+            count(
+                (&mut self.filled, &mut self.pages),
+                info,
+                extent_blocks,
+                old.unwrap_or(0),
+                block + 1,
+                true,
+            );
             draft.put(Key::RelSize(rel, fork), (block + 1).to_le_bytes().to_vec());
         }
         group
@@ -305,13 +354,14 @@ impl Catalog {
         if blocks >= old {
             return;
         }
-        count(&mut self.filled, info, extent_blocks, blocks, old, false);
+        count((&mut self.filled, &mut self.pages), info, extent_blocks, blocks, old, false);
         let gone = fork_range(Kind::Block, rel, fork, blocks);
         for group in groups_of(&info.extents, (blocks / extent_blocks) as usize) {
             draft.delete(group, gone);
         }
         let kept = blocks.div_ceil(extent_blocks);
         info.extents.truncate(kept as usize);
+        self.published.set((rel, fork), &info.extents);
         info.blocks = Some(blocks);
         draft.delete(CATALOG, fork_range(Kind::Extent, rel, fork, kept));
         draft.put(Key::RelSize(rel, fork), blocks.to_le_bytes().to_vec());
@@ -413,6 +463,11 @@ impl Catalog {
         ExtentAllocator { group: self.group_pages, extent: self.extent_blocks.into() }
     }
 
+    /// Bytes of all pages.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.pages * BLOCK_BYTES
+    }
+
     /// Groups and the pages assigned to each.
     #[must_use]
     pub fn filled(&self) -> &BTreeMap<GroupId, u64> {
@@ -432,9 +487,10 @@ impl Catalog {
         let mut found = false;
         for name in names {
             let Some(info) = self.forks.remove(&name) else { continue };
+            self.published.set(name, &[]);
             found = true;
             let blocks = info.blocks.unwrap_or(0);
-            count(&mut self.filled, &info, self.extent_blocks, 0, blocks, false);
+            count((&mut self.filled, &mut self.pages), &info, self.extent_blocks, 0, blocks, false);
             groups.extend(groups_of(&info.extents, 0));
         }
         groups.sort_unstable();
@@ -464,7 +520,7 @@ fn groups_of(extents: &[Option<GroupId>], first: usize) -> Vec<GroupId> {
 
 /// Adds (or takes away) blocks `from..to` of a fork to its groups' page counts.
 fn count(
-    filled: &mut BTreeMap<GroupId, u64>,
+    (filled, sum): (&mut BTreeMap<GroupId, u64>, &mut u64),
     info: &ForkInfo,
     extent_blocks: u32,
     from: u32,
@@ -478,7 +534,9 @@ fn count(
         let group = info.extents.get(index as usize).copied().flatten();
         if let Some(pages) = group.and_then(|group| filled.get_mut(&group)) {
             let blocks = u64::from(end - at);
+            *sum -= *pages;
             *pages = if add { *pages + blocks } else { pages.saturating_sub(blocks) };
+            *sum += *pages;
         }
         at = end;
     }

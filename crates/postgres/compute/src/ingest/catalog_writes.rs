@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pgwal::effects::Effects;
 use pgwal::layout::op;
+use pgwal::record::Source;
 
 /// The files that `initdb` gives `pg_database`, `pg_db_role_setting`, `pg_extension` and `pg_collation`. After a
 /// `VACUUM FULL` they are others, and their changes count as any catalog's.
@@ -32,7 +33,7 @@ pub(crate) struct CatalogWrites {
 
 impl CatalogWrites {
     #[inline]
-    pub fn note(&mut self, record: &pgwal::Record, effects: &Effects) {
+    pub fn note(&mut self, record: &pgwal::Record<impl Source>, effects: &Effects) {
         if record.rmid == op::rm::HEAP {
             if let Some(block) = record.blocks.first()
                 && block.rel.relation <= WATCHED_MAX

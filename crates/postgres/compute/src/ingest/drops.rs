@@ -26,6 +26,10 @@ impl Drops {
         self.0.insert(rel);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn contains(&self, rel: Rel) -> bool {
         self.0.contains(&rel)
     }

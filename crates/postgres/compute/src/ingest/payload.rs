@@ -96,6 +96,11 @@ impl Riders {
         self.early.insert(number, content);
     }
 
+    /// Whether something waits to be stored with the next record of any kind.
+    pub(super) fn is_urgent(&self) -> bool {
+        !self.early.is_empty() || !self.drops.is_empty() || self.running.orphans.has_unstored()
+    }
+
     /// A small file that is yet to be stored in this way.
     pub(crate) fn early_file(&self, number: u32) -> Option<&Bytes> {
         self.early.get(&number)

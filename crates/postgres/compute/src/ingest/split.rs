@@ -21,6 +21,7 @@ use pgwal::effects::{CatalogChange, CheckpointKind, Effects, Truncated};
 use pgwal::keys::{Fork, Key, Slru};
 use pgwal::large::{Piece, Summary};
 use pgwal::layout::op;
+use pgwal::record::Source;
 use pgwal::slru::{PAGES_PER_SEGMENT, SlruTruncate};
 use pgwal::{Dialect, WalError, vm};
 use types::{GroupId, Lsn, PageKey, Span};
@@ -162,7 +163,8 @@ impl Router {
     }
 
     /// The start of the volume's record that ends the WAL record at `prev`.
-    fn link(&self, prev: Lsn) -> Lsn {
+    #[inline]
+    pub(super) fn link(&self, prev: Lsn) -> Lsn {
         match &self.riders.last_piece {
             Some(piece) if piece.record.start == prev && piece.is_last() => piece.span.start,
             _ => prev,
@@ -183,7 +185,8 @@ impl Router {
         }
     }
 
-    /// Collects what a record changes. Returns the bytes that the deletion of relations takes among that.
+    /// Collects what a record changes. Returns the bytes that the deletion of relations takes among that. Whatever is
+    /// added here must be done in [`super::plain`] too, or make it decline.
     fn changes(
         &mut self,
         draft: &mut Draft,
@@ -229,7 +232,8 @@ impl Router {
 
     /// VACUUM marks pages as all-visible, frees their line pointers, and at its end changes the
     /// table's row in place.
-    fn note_signs(&mut self, record: &pgwal::Record, effects: &Effects) {
+    #[inline]
+    pub(super) fn note_signs(&mut self, record: &pgwal::Record<impl Source>, effects: &Effects) {
         let vacuum = match record.rmid {
             op::rm::HEAP2 => {
                 let kind = record.info & op::heap_flags::OP_MASK;

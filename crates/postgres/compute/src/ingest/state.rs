@@ -1,17 +1,18 @@
 //! What the daemon's threads see of the volume: the `volume` crate's state, and what the WAL has said so far.
 //!
 //! Only the shipping thread writes here, except that other threads add auxiliary payloads. It holds the
-//! router's lock while it splits a run of records.
+//! router's lock while it splits a run of records, so what misses and heartbeats need is published beside it (D323).
 
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use seam::SharedBoard;
 use types::{Epoch, GroupId, Lsn, VolumeId};
 use volume::{Owner, Positions, VolumeState};
 
-use crate::catalog::BLOCK_BYTES;
+use crate::catalog::extent_map::ExtentMap;
+use crate::ingest::ended::Ended;
 use crate::ingest::split::Router;
 
 /// See the module's description.
@@ -19,6 +20,10 @@ use crate::ingest::split::Router;
 pub struct Shared {
     state: VolumeState,
     router: RwLock<Router>,
+    pub(crate) extents: Arc<ExtentMap>,
+    pub(crate) has_checksums: bool,
+    live_bytes: AtomicU64,
+    ended: Mutex<Arc<Ended>>,
     /// End of the last record routed.
     routed: AtomicU64,
     /// See [`crate::ingest::xids::Xids::oldest_running`].
@@ -29,6 +34,33 @@ pub struct Shared {
     limit: AtomicU64,
     /// Written WAL is left unread, behind a large record or until more is durable.
     is_behind: AtomicBool,
+}
+
+/// The router, to change it. What follows from the changes is published before the lock is released.
+pub(crate) struct RouterMut<'a> {
+    shared: &'a Shared,
+    router: RwLockWriteGuard<'a, Router>,
+}
+
+impl Deref for RouterMut<'_> {
+    type Target = Router;
+
+    fn deref(&self) -> &Router {
+        &self.router
+    }
+}
+
+impl DerefMut for RouterMut<'_> {
+    fn deref_mut(&mut self) -> &mut Router {
+        &mut self.router
+    }
+}
+
+impl Drop for RouterMut<'_> {
+    fn drop(&mut self) {
+        self.shared.live_bytes.store(self.router.catalog.live_bytes(), Ordering::Relaxed);
+        *env::lock(&self.shared.ended) = self.router.xids.ended();
+    }
 }
 
 impl Deref for Shared {
@@ -52,8 +84,12 @@ impl Owner for Shared {
 impl Shared {
     /// A view of a volume just opened.
     #[must_use]
-    pub fn new(volume: VolumeId, epoch: Epoch, router: Router, positions: Positions) -> Shared {
+    pub fn new(volume: VolumeId, epoch: Epoch, mut router: Router, positions: Positions) -> Shared {
         Shared {
+            extents: router.catalog.publish_extents(),
+            has_checksums: router.catalog.dialect().checksums,
+            live_bytes: AtomicU64::new(router.catalog.live_bytes()),
+            ended: Mutex::new(router.xids.ended()),
             routed: AtomicU64::new(positions.vdl.end.0),
             oldest_running: AtomicU64::new(router.xids.oldest_running().0),
             published: AtomicU64::new(u64::MAX),
@@ -69,14 +105,25 @@ impl Shared {
         self.router.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn router_mut(&self) -> RwLockWriteGuard<'_, Router> {
-        self.router.write().unwrap_or_else(PoisonError::into_inner)
+    /// The router, unless that would mean waiting.
+    pub(crate) fn try_router(&self) -> Option<RwLockReadGuard<'_, Router>> {
+        self.router.try_read().ok()
     }
 
-    /// Bytes of pages that exist in the volume, as of the last record routed.
+    pub(crate) fn router_mut(&self) -> RouterMut<'_> {
+        let router = self.router.write().unwrap_or_else(PoisonError::into_inner);
+        RouterMut { shared: self, router }
+    }
+
+    /// Bytes of pages that exist in the volume, as of the last run of records routed.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
-        self.router().catalog.filled().values().sum::<u64>() * BLOCK_BYTES
+        self.live_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The transactions that PostgreSQL had finished with by then.
+    pub(crate) fn ended(&self) -> Arc<Ended> {
+        Arc::clone(&env::lock(&self.ended))
     }
 
     /// Bytes of pages beyond which the volume may not grow.

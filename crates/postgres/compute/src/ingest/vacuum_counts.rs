@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use pgwal::effects::{CatalogChange, Effects};
 use pgwal::keys::{Fork, Rel};
 use pgwal::layout::op::{self, heap, heap2, rm};
+use pgwal::record::Source;
 use pgwal::version::v17::{PRUNE_VACUUM_CLEANUP, PRUNE_VACUUM_SCAN, Prune};
 use pgwal::{Record, Version};
 use seam::vacuum::{Counts, ENTRY_BYTES, Entry, REPORT_MARK};
@@ -89,6 +90,22 @@ impl VacuumCounts {
         }
     }
 
+    /// Counts a record without effects on the catalog, unless the counts would have to be stored with it.
+    #[inline]
+    pub(super) fn try_note(&mut self, record: &Record<&[u8]>) -> bool {
+        let Some((change, block)) = Rows::of(record).zip(record.blocks.first()) else {
+            return true;
+        };
+        let Some(table) = self.tables.get_mut(&key(block.rel)) else { return false };
+        let mut changed = *table;
+        change.apply(&mut changed.now);
+        if has_drifted(&changed) {
+            return false;
+        }
+        table.now = changed.now;
+        true
+    }
+
     fn count(&mut self, rel: Rel, change: Rows, catalog: &mut Catalog, draft: &mut Draft) {
         let (number, _) = key(rel);
         let table = self.tables.entry((number, rel)).or_default();
@@ -123,7 +140,8 @@ enum Rows {
 }
 
 impl Rows {
-    fn of(record: &Record) -> Option<Rows> {
+    #[inline]
+    fn of(record: &Record<impl Source>) -> Option<Rows> {
         let count = |at: usize| Some(u16::from_le_bytes(*record.main.get(at..)?.first_chunk()?));
         match (record.rmid, record.info & op::heap_flags::OP_MASK) {
             (rm::HEAP, heap::INSERT) => Some(Rows::Inserted(1)),
@@ -142,6 +160,7 @@ impl Rows {
         }
     }
 
+    #[inline]
     fn apply(self, counts: &mut Counts) {
         let add = |count: &mut u64, rows: u16| *count = count.saturating_add(rows.into());
         match self {
@@ -169,7 +188,7 @@ fn reported(record: &Record) -> Option<Entry> {
 
 /// Whether a Heap2 record of this type is one with which VACUUM frees line pointers. Since PostgreSQL 17 it does that in
 /// its first pass if the table has no indexes.
-pub(crate) fn is_freed_by_vacuum(record: &Record, kind: u8) -> bool {
+pub(crate) fn is_freed_by_vacuum(record: &Record<impl Source>, kind: u8) -> bool {
     match kind {
         PRUNE_VACUUM_CLEANUP if record.version() >= Version::V17 => true,
         kind => kind == heap2::VACUUM,
@@ -178,6 +197,7 @@ pub(crate) fn is_freed_by_vacuum(record: &Record, kind: u8) -> bool {
 
 const _: () = assert!(heap2::VACUUM == PRUNE_VACUUM_SCAN);
 
+#[inline]
 fn has_drifted(Table { now, stored }: &Table) -> bool {
     let far = |a: u64, b: u64| a.abs_diff(b) >= DRIFT_ROWS + a.min(b) / DRIFT_DIVISOR;
     far(now.dead, stored.dead)

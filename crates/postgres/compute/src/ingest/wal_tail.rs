@@ -33,7 +33,7 @@ const PAGE: u64 = WAL_PAGE_SIZE as u64;
 /// What comes next in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Records for [`WalTail::read_small`], or nothing.
+    /// Records for [`WalTail::read_turn`], or nothing.
     Small,
     /// A large record, of which more is written than has been checked: ask again.
     Unchecked,
@@ -41,6 +41,23 @@ pub(crate) enum Next {
     Incomplete,
     /// A large record, whole. [`WalTail::pass`] goes on after it.
     Large(LargeRecord),
+}
+
+/// What records are handed to.
+pub(crate) trait Sink {
+    /// Deals with a record that is only lent, or returns false to be given it by [`Sink::take`].
+    fn borrow(&mut self, _record: &Record<&[u8]>) -> bool {
+        false
+    }
+
+    /// Takes a record; false to stop after it.
+    fn take(&mut self, record: Record) -> bool;
+}
+
+impl<F: FnMut(Record) -> bool> Sink for F {
+    fn take(&mut self, record: Record) -> bool {
+        self(record)
+    }
 }
 
 /// Why the local WAL cannot be read on.
@@ -78,7 +95,10 @@ pub struct WalTail {
     /// The large record that follows the decoder's position, and whether it is whole.
     large: Option<(Check, bool)>,
     file: Option<(u64, PathBuf, File)>,
+    /// It only grows, so that it is not zeroed again.
     buffer: Vec<u8>,
+    /// Bytes of it that were read last.
+    filled: usize,
 }
 
 impl WalTail {
@@ -103,6 +123,7 @@ impl WalTail {
             large: None,
             file: None,
             buffer: Vec::new(),
+            filled: 0,
         }
     }
 
@@ -132,29 +153,30 @@ impl WalTail {
     pub fn read(
         &mut self,
         written: Lsn,
-        take: &mut dyn FnMut(Record) -> bool,
+        mut take: &mut dyn FnMut(Record) -> bool,
     ) -> Result<(), TailError> {
-        self.read_records(written, false, take)
+        self.read_records(written, false, &mut take).map(drop)
     }
 
-    /// As [`WalTail::read`], but stops before a large record: see [`WalTail::next`].
-    pub(crate) fn read_small(
+    /// As [`WalTail::read`], but stops before a large record (see [`WalTail::next`]), and after the first read of the
+    /// file that completes a record. True if small records may be left.
+    pub(crate) fn read_turn(
         &mut self,
         written: Lsn,
-        take: &mut dyn FnMut(Record) -> bool,
-    ) -> Result<(), TailError> {
-        self.read_records(written, true, take)
+        sink: &mut impl Sink,
+    ) -> Result<bool, TailError> {
+        self.read_records(written, true, sink)
     }
 
     fn read_records(
         &mut self,
         written: Lsn,
-        stops_at_large: bool,
-        take: &mut dyn FnMut(Record) -> bool,
-    ) -> Result<(), TailError> {
+        is_turn: bool,
+        sink: &mut impl Sink,
+    ) -> Result<bool, TailError> {
         let start = self.decoder.rewind();
         if written <= start {
-            return Ok(());
+            return Ok(false);
         }
         loop {
             let at = self.decoder.wants();
@@ -163,24 +185,30 @@ impl WalTail {
                 self.feed(at, written)?;
             }
             loop {
+                if is_turn {
+                    self.decoder.lend_while(&mut |record| sink.borrow(record));
+                }
                 match self.decoder.next() {
                     Ok(Some(record)) => {
-                        if !take(record) {
-                            return Ok(());
+                        if !sink.take(record) {
+                            return Ok(true);
                         }
                     }
                     Ok(None) => break,
                     Err(source) if must_be_whole(&source, written) => {
                         return Err(TailError::Damaged { written, source });
                     }
-                    Err(_) => return Ok(()),
+                    Err(_) => return Ok(false),
                 }
             }
-            if stops_at_large && self.meets_large()? {
-                return Ok(());
+            if is_turn && self.meets_large()? {
+                return Ok(false);
             }
             if exhausted {
-                return self.check_zeros(written);
+                return self.check_zeros(written).map(|()| false);
+            }
+            if is_turn && self.decoder.position() > start && self.decoder.wants() < written {
+                return Ok(true);
             }
         }
     }
@@ -201,7 +229,7 @@ impl WalTail {
         Ok(self.large.is_some())
     }
 
-    /// Checks more of a large record that [`WalTail::read_small`] has stopped at.
+    /// Checks more of a large record that [`WalTail::read_turn`] has stopped at.
     pub(crate) fn next(&mut self, written: Lsn) -> Result<Next, TailError> {
         let Some((mut check, is_whole)) = self.large else { return Ok(Next::Small) };
         if is_whole {
@@ -214,7 +242,7 @@ impl WalTail {
             }
             let from = check.at;
             self.fill(from, written.min(page_of(from).plus(READ_BYTES_MAX)))?;
-            let mut rest = &self.buffer[..];
+            let mut rest = &self.buffer[..self.filled];
             while !rest.is_empty() {
                 let page = page_of(check.at);
                 let room = page.plus(PAGE).bytes_since(check.at) as usize;
@@ -239,7 +267,7 @@ impl WalTail {
         Ok(Next::Unchecked)
     }
 
-    /// Whether [`WalTail::read_small`] has stopped at a large record.
+    /// Whether [`WalTail::read_turn`] has stopped at a large record.
     pub(crate) fn is_at_large(&self) -> bool {
         self.large.is_some()
     }
@@ -276,7 +304,7 @@ impl WalTail {
             at = record_start(at, self.segment_size);
             let end = page_of(at).plus(PAGE).min(at.plus((length - bytes.len()) as u64));
             self.fill(at, end)?;
-            bytes.extend_from_slice(&self.buffer);
+            bytes.extend_from_slice(&self.buffer[..self.filled]);
             at = end;
         }
         Ok(bytes)
@@ -296,7 +324,9 @@ impl WalTail {
 
     fn feed(&mut self, at: Lsn, written: Lsn) -> Result<(), TailError> {
         self.fill(at, written)?;
-        self.decoder.feed(at, &self.buffer).map_err(|source| TailError::Damaged { written, source })
+        self.decoder
+            .feed(at, &self.buffer[..self.filled])
+            .map_err(|source| TailError::Damaged { written, source })
     }
 
     /// Reads into the buffer from `at` towards `until`, within one segment.
@@ -316,12 +346,10 @@ impl WalTail {
             self.file = Some((segment, path, file));
         }
         let Some((_, path, file)) = &self.file else { return Ok(()) };
-        self.buffer.resize(usize::try_from(length).unwrap_or(usize::MAX), 0);
-        file.read_exact_at(&mut self.buffer, offset).map_err(|source| TailError::Io {
-            path: path.clone(),
-            offset,
-            source,
-        })
+        self.filled = length as usize;
+        self.buffer.resize(self.filled.max(self.buffer.len()), 0);
+        file.read_exact_at(&mut self.buffer[..self.filled], offset)
+            .map_err(|source| TailError::Io { path: path.clone(), offset, source })
     }
 }
 

@@ -7,5 +7,7 @@ pub mod maintenance;
 mod parameters;
 pub mod serve;
 pub mod ship;
+#[cfg(test)]
+mod tests;
 pub mod threads;
 pub mod wakeup;

@@ -1,7 +1,7 @@
 //! The hot loop: local WAL in, batches out, the durable point to PostgreSQL.
 //!
-//! One thread. A turn: note how many writes PostgreSQL has made to its log, read and route every
-//! whole record, hand one batch a group to the sockets, take what the nodes say, publish the durable
+//! One thread. A turn: note how many writes PostgreSQL has made to its log, read and route up to a MiB of
+//! whole records, hand one batch a group to the sockets, take what the nodes say, publish the durable
 //! point; sleep only when nothing is left to do.
 //!
 //! - D12: the count of writes is read before the log is, so what is published as flushed was seen.
@@ -19,13 +19,13 @@ use daemon::DaemonMetrics;
 use daemon::maintenance::Command;
 pub use daemon::maintenance::Command as Order;
 use pgwal::large::LargeRecord;
-use pgwal::layout::op;
 use seam::{NoRoom, SharedBoard};
 use types::{Lsn, Timeline, WRITER_LEAD_BYTES_MAX};
 use volume::write::limits::check_length;
 use volume::{LogError, VolumeLog};
 
 use crate::ingest::state::Shared;
+use crate::ingest::turn::{self, CANNOT_STORE, Turn};
 use crate::ingest::wal_tail::{Next, WalTail};
 use crate::writer::wakeup::Bell;
 
@@ -34,7 +34,6 @@ use crate::writer::wakeup::Bell;
 const STRAGGLERS: Duration = Duration::from_millis(2);
 /// Pieces of a large record are submitted while less than this is not durable.
 const PIECES_LEAD_BYTES_MAX: u64 = 8 << 20;
-const CANNOT_STORE: &str = "PostgreSQL wrote a record that the volume cannot store";
 
 /// Writes to the local log whose records are on their way.
 #[derive(Debug)]
@@ -49,12 +48,23 @@ struct Waiting {
     commit: Option<Instant>,
 }
 
-fn is_commit(record: &pgwal::Record) -> bool {
-    record.rmid == op::rm::XACT
-        && matches!(
-            record.info & op::xact_flags::OP_MASK,
-            op::xact::COMMIT | op::xact::COMMIT_PREPARED
-        )
+/// Writes to the local log that are being read. Later ones wait for them, so that a load cannot keep them from being published.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    writes: u64,
+    end: Lsn,
+    noticed: Instant,
+    has_commit: bool,
+}
+
+/// How far a turn has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Read {
+    All,
+    /// The next turn can go on at once.
+    Part,
+    /// Until more is durable, or a large record is checked.
+    HeldBack,
 }
 
 /// The driver's thread.
@@ -72,6 +82,7 @@ pub struct Shipper {
     waiting: VecDeque<Waiting>,
     /// Count of writes that have been read.
     handled: u64,
+    reading: Option<Reading>,
 }
 
 impl Shipper {
@@ -102,6 +113,7 @@ impl Shipper {
             metrics,
             waiting: VecDeque::new(),
             handled: 0,
+            reading: None,
         })
     }
 
@@ -120,13 +132,13 @@ impl Shipper {
     fn serve(&mut self) -> Result<(), LogError> {
         while !self.stop.load(Ordering::Relaxed) {
             self.take_orders();
-            let all_read = self.read_log()?;
-            self.shared.set_behind(!all_read);
+            let read = self.read_log()?;
+            self.shared.set_behind(read != Read::All);
             self.log.send();
             self.publish();
-            let timeout = if !all_read {
+            let timeout = if read == Read::HeldBack {
                 Duration::from_millis(5) // until acknowledgements make room
-            } else if !self.board.prepare_sleep(self.handled) {
+            } else if read == Read::Part || !self.board.prepare_sleep(self.handled) {
                 Duration::ZERO
             } else if self.waiting.is_empty() && self.bell.rings_within(STRAGGLERS) {
                 self.board.awake();
@@ -147,11 +159,11 @@ impl Shipper {
         Ok(())
     }
 
-    /// Reads what PostgreSQL has written; false when something was left unread.
-    fn read_log(&mut self) -> Result<bool, LogError> {
+    /// Reads on in what PostgreSQL has written.
+    fn read_log(&mut self) -> Result<Read, LogError> {
         let writes = self.board.wal_writes();
         if writes == self.handled {
-            return Ok(true);
+            return Ok(Read::All);
         }
         let (end, timeline) = self.board.wal_end();
         // A server that crashes before its first checkpoint is durable goes on where it was before its epoch.
@@ -161,66 +173,58 @@ impl Shipper {
                 anyhow!("PostgreSQL writes timeline {theirs}, this epoch's is {ours}").into()
             );
         }
-        let (noticed, mut commits) = (Instant::now(), 0);
-        loop {
-            let has_room = match self.tail.next(Lsn(end)).context("cannot read PostgreSQL's log")? {
-                Next::Small => {
-                    let has_room = self.submit_records(Lsn(end), &mut commits)?;
-                    if has_room && !self.tail.is_at_large() {
-                        break;
-                    }
-                    has_room
-                }
-                Next::Large(record) => self.submit_pieces(&record).context(CANNOT_STORE)?,
-                Next::Incomplete => break,
-                Next::Unchecked => false,
-            };
-            if !has_room {
-                return Ok(false);
-            }
+        let new = Reading { writes, end: Lsn(end), noticed: Instant::now(), has_commit: false };
+        let mut reading = self.reading.take().unwrap_or(new);
+        let read = self.submit(&mut reading)?;
+        if read != Read::All {
+            self.reading = Some(reading);
+            return Ok(read);
         }
+        let Reading { writes, end, noticed, has_commit } = reading;
         self.handled = writes;
         let position = self.tail.position();
-        let new =
-            Waiting { writes, position, end: Lsn(end), commit: (commits > 0).then_some(noticed) };
+        let new = Waiting { writes, position, end, commit: has_commit.then_some(noticed) };
         match self.waiting.back_mut() {
             Some(last) if last.position == position => {
                 *last = Waiting { commit: last.commit, ..new }
             }
             _ => self.waiting.push_back(new),
         }
-        Ok(true)
+        Ok(Read::All)
     }
 
-    /// Submits the whole records below `written`, up to a large one; false when too much is not durable.
-    fn submit_records(&mut self, written: Lsn, commits: &mut u64) -> anyhow::Result<bool> {
-        if self.log.writer().lead_bytes() >= WRITER_LEAD_BYTES_MAX {
-            return Ok(false);
-        }
-        let (mut failed, mut held_back) = (None, false);
-        let (mut records, commits_before) = (0, *commits);
-        let mut router = self.shared.router_mut();
-        let writer = self.log.writer();
-        self.tail
-            .read_small(written, &mut |record| {
-                match router.route(&record).map_err(anyhow::Error::from) {
-                    Ok(record) => match check_length(&record) {
-                        Ok(()) => writer.submit(record, router.xids.next()),
-                        Err(error) => failed = Some(error),
-                    },
-                    Err(error) => failed = Some(error),
+    fn submit(&mut self, reading: &mut Reading) -> anyhow::Result<Read> {
+        loop {
+            match self.tail.next(reading.end).context("cannot read PostgreSQL's log")? {
+                Next::Small if self.log.writer().lead_bytes() >= WRITER_LEAD_BYTES_MAX => {
+                    return Ok(Read::HeldBack);
                 }
-                records += 1;
-                *commits += u64::from(is_commit(&record));
-                held_back = writer.lead_bytes() >= WRITER_LEAD_BYTES_MAX;
-                !held_back && failed.is_none()
-            })
-            .context("cannot read PostgreSQL's log")?;
-        self.metrics.records.inc_by(records);
-        self.metrics.commits.inc_by(*commits - commits_before);
+                Next::Small => {
+                    let turn = self.submit_records(reading.end)?;
+                    reading.has_commit |= turn.commits > 0;
+                    if !self.tail.is_at_large() {
+                        return Ok(if turn.has_more { Read::Part } else { Read::All });
+                    }
+                }
+                Next::Large(record) => {
+                    if !self.submit_pieces(&record).context(CANNOT_STORE)? {
+                        return Ok(Read::HeldBack);
+                    }
+                }
+                Next::Incomplete => return Ok(Read::All),
+                Next::Unchecked => return Ok(Read::HeldBack),
+            }
+        }
+    }
+
+    fn submit_records(&mut self, written: Lsn) -> anyhow::Result<Turn> {
+        let mut router = self.shared.router_mut();
+        let turn = turn::submit(&mut self.tail, &mut router, self.log.writer(), written)?;
+        self.metrics.records.inc_by(turn.records);
+        self.metrics.commits.inc_by(turn.commits);
         self.metrics.free_space_seen.set(router.signs.vacuum.cast_signed());
         self.shared.set_running(self.tail.position(), router.xids.oldest_running());
-        failed.map_or(Ok(!held_back), |error| Err(error.context(CANNOT_STORE)))
+        Ok(turn)
     }
 
     /// Submits the pieces of a large record that the volume lacks; false when some must wait.

@@ -1,5 +1,6 @@
-//! Integration tests of the daemon: the page cache, volume recovery and the splitting of WAL.
+//! Integration tests of the daemon: the page cache, volume recovery, and the splitting and shipping of WAL.
 
 mod cache;
 mod recover;
 mod router;
+mod shipping;

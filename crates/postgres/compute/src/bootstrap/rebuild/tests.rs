@@ -122,11 +122,11 @@ fn ship(
             Next::Unchecked => {}
             Next::Incomplete => return Ok(()),
             Next::Small => {
-                tail.read_small(written, &mut |record| {
+                let has_more = tail.read_turn(written, &mut |record: pgwal::Record| {
                     volume.push(router.route(&record).expect("known"));
                     true
                 })?;
-                if !tail.is_at_large() {
+                if !has_more && !tail.is_at_large() {
                     return Ok(());
                 }
             }

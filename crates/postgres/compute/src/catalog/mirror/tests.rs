@@ -33,11 +33,19 @@ fn reload(pages: &BTreeMap<PageKey, Bytes>, bytes: u64, groups: u32) -> Catalog 
 fn a_scan_of_what_was_drafted_gives_the_same_catalog() {
     let mut pages = BTreeMap::new();
     let mut catalog = Catalog::new(8 << 20, [GroupId(0), GroupId(1)]);
+    let published = catalog.publish_extents();
     let mut each = |catalog: &mut Catalog, step: &dyn Fn(&mut Catalog, &mut Draft)| {
         let mut draft = Draft::new();
         step(catalog, &mut draft);
         store(&mut pages, draft);
         assert_eq!(&reload(&pages, 8 << 20, 2), catalog);
+        assert_eq!(catalog.live_bytes(), catalog.filled().values().sum::<u64>() * BLOCK_BYTES);
+        for block in (0..4_096).step_by(64) {
+            assert_eq!(
+                published.group_of(REL, Fork::Main, block),
+                catalog.group_of(REL, Fork::Main, block)
+            );
+        }
     };
     each(&mut catalog, &|c, d| c.put_file(d, file::PG_VERSION, Bytes::from_static(b"15\n")));
     each(&mut catalog, &|c, d| c.create_database(d, 1663, 5));

@@ -129,6 +129,11 @@ impl Orphans {
         }
     }
 
+    /// Whether the next record stores digests.
+    pub(crate) fn has_unstored(&self) -> bool {
+        !self.unstored.is_empty()
+    }
+
     /// No process of the server runs: only prepared transactions are open.
     pub(crate) fn server_starts(&mut self, catalog: &Catalog) {
         self.starts += 1;
