@@ -158,7 +158,7 @@ fn a_report_outlasts_a_gigabyte_of_wal_and_a_failover_and_its_replica_catches_up
     run(&mut writer, "update cold set n = 0; vacuum cold")?;
     switch_segments(&mut writer, 68)?;
 
-    // The low-water mark follows the durable point after eight seconds.
+    // The low-water mark follows the durable point within eight seconds.
     let passed = wait_for_hold(&cluster, "it is far behind", |hold| {
         hold["behind_bytes"].as_u64() > Some(GIB)
     })?;

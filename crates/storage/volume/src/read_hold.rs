@@ -4,6 +4,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use types::Lsn;
 
+/// What keeps the low-water mark back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Readers {
+    /// The lowest position of the replicas that are known.
+    pub replicas: Lsn,
+    /// A replica that is not known reads at or above this.
+    pub confirmed: Lsn,
+    /// The lowest position of the reads in this process.
+    pub local: Lsn,
+}
+
 /// Each held position, in ascending order, and the number of its holds.
 #[derive(Debug, Default)]
 pub(crate) struct ReadHolds(Mutex<Vec<(Lsn, usize)>>);
@@ -31,6 +42,11 @@ impl ReadHolds {
             _ => held.push((position, 1)),
         }
         ReadHold { holds: self, position }
+    }
+
+    /// [`Lsn::MAX`] if there is none.
+    pub(crate) fn lowest(&self) -> Lsn {
+        self.lock().first().map_or(Lsn::MAX, |(position, _)| *position)
     }
 }
 

@@ -13,7 +13,7 @@ use types::{Epoch, GroupId, Lsn, NodeId, SegmentId, Span, VolumeId};
 
 use crate::lease::Lease;
 use crate::read::pages::Route;
-use crate::read_hold::{ReadHold, ReadHolds};
+use crate::read_hold::{ReadHold, ReadHolds, Readers};
 
 /// One group as a reader of pages needs it.
 #[derive(Debug, Clone, Default)]
@@ -155,6 +155,12 @@ impl VolumeState {
     #[doc(hidden)]
     pub fn hold_reads(&self) -> ReadHold<'_> {
         self.reads.take(|| self.vdl().end)
+    }
+
+    pub(crate) fn holders(&self) -> Readers {
+        // First: the hold is then at least as recent.
+        let confirmed = Lsn(self.hold_confirmed.load(Ordering::Acquire));
+        Readers { confirmed, replicas: self.hold(), local: self.reads.lowest() }
     }
 
     /// Bytes of log that have become durable since [`VolumeState::set_hold`].

@@ -4,7 +4,6 @@
 //! answer, adopts nodes that come back, and keeps the shared view up to date. It is used by the
 //! hot loop and by the import, and knows neither PostgreSQL nor its board.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,7 @@ use crate::lease::{Silence, Witnesses, confirmed_by_nodes};
 use crate::membership::members;
 use crate::metrics::LogMetrics;
 use crate::state::{GroupView, VolumeState};
+use crate::write::low_water::LowWater;
 use crate::write::pace::Requests;
 use crate::write::slow_nodes::Suspicion;
 
@@ -36,8 +36,10 @@ const JUDGE_EVERY: Duration = Duration::from_millis(250);
 /// A node that said nothing for so long is asked, whether or not anything is written; a suspect one
 /// at every look.
 const ASK_AFTER: Duration = Duration::from_millis(250);
-/// Age of the durable point that becomes the low-water mark.
-const LOW_WATER_AGE: Duration = Duration::from_secs(8);
+/// Between two steps of the low-water mark.
+const MARK_EVERY: Duration = Duration::from_millis(100);
+/// Between two updates of the metrics and of what heartbeats report.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Why the log cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -85,10 +87,11 @@ pub struct VolumeLog {
     events: Vec<LinkEvent>,
     announced: Lsn,
     last_sent: Instant,
-    marks: VecDeque<(Instant, Lsn)>,
-    /// Where the durable point was a while ago.
-    aged: Lsn,
-    low_water: Lsn,
+    low_water: LowWater,
+    mark_at: Instant,
+    /// The mark has passed more of some group since the last report.
+    has_settled: bool,
+    report_at: Instant,
     adopt_at: Instant,
     suspicion: Suspicion,
     paces: Requests,
@@ -125,7 +128,7 @@ impl VolumeLog {
         let mut log = VolumeLog {
             links,
             writer,
-            low_water: opened.low_water,
+            low_water: LowWater::new(opened.low_water, Instant::now()),
             opened,
             owner,
             metrics: metrics.into(),
@@ -135,8 +138,9 @@ impl VolumeLog {
             events: Vec::new(),
             announced: Lsn::ZERO,
             last_sent: Instant::now(),
-            marks: VecDeque::new(),
-            aged: Lsn::ZERO,
+            mark_at: Instant::now(),
+            has_settled: false,
+            report_at: Instant::now(),
             adopt_at: Instant::now(),
             suspicion: Suspicion::default(),
             paces: Requests::default(),
@@ -179,7 +183,7 @@ impl VolumeLog {
     /// The low-water mark.
     #[must_use]
     pub fn low_water(&self) -> Lsn {
-        self.low_water
+        self.low_water.mark()
     }
 
     /// The least time that bulk writers should take for each MiB of log; zero for no limit. The log does not enforce it,
@@ -226,11 +230,9 @@ impl VolumeLog {
         }
         positions.vdl = vdl;
         positions.vcl = self.writer.vcl();
-        positions.low_water = self.low_water;
-        for group in &self.groups {
-            let tail = self.writer.group_tail_at(*group, vdl.end);
-            positions.groups.entry(*group).or_default().tail = tail;
-        }
+        positions.low_water = self.low_water.mark();
+        self.writer
+            .take_tails(|group, tail| positions.groups.entry(group).or_default().tail = tail);
     }
 
     /// Waits up to `timeout` for the nodes (or whatever else the links watch) and takes in what
@@ -287,6 +289,13 @@ impl VolumeLog {
             self.writer.announce();
             self.send();
         }
+        let now = Instant::now();
+        if self.mark_at <= now {
+            self.move_low_water(now);
+        }
+        if self.report_at <= now {
+            self.report(now);
+        }
         self.share();
         Ok(rang)
     }
@@ -295,10 +304,6 @@ impl VolumeLog {
     pub fn idle(&mut self) -> Duration {
         let vdl = self.writer.vdl().end;
         let now = Instant::now();
-        let stale = |(at, _): &(Instant, Lsn)| now.duration_since(*at) > Duration::from_secs(1);
-        if self.marks.back().is_none_or(stale) {
-            self.age(now, vdl);
-        }
         if vdl <= self.announced {
             return if self.writer.lead_bytes() > 0 { ANNOUNCE_AFTER } else { IDLE };
         }
@@ -319,22 +324,30 @@ impl VolumeLog {
         self.send();
     }
 
-    /// Moves the low-water mark to where the durable point was a while ago, unless a replica still reads
-    /// as of an earlier position.
-    fn age(&mut self, now: Instant, vdl: Lsn) {
-        self.marks.push_back((now, vdl));
-        while self.marks.front().is_some_and(|(at, _)| now.duration_since(*at) > LOW_WATER_AGE) {
-            if let Some((_, mark)) = self.marks.pop_front() {
-                self.aged = self.aged.max(mark);
-            }
+    /// Moves the low-water mark as far as the readers allow (rule D320).
+    fn move_low_water(&mut self, now: Instant) {
+        self.mark_at = now + MARK_EVERY;
+        self.share(); // a read that begins from here on is at or above what was announced
+        let (before, readers) = (self.low_water.mark(), self.owner.state().holders());
+        let mark = self.low_water.step(now, self.announced, readers);
+        self.writer.set_low_water(mark);
+        if mark > before && self.writer.announce_low_water() {
+            self.has_settled = true;
+            // Only some groups hear this, so it does not replace the announcement to all.
+            let told = (self.announced, self.last_sent);
+            self.send();
+            (self.announced, self.last_sent) = told;
         }
-        self.low_water = self.low_water.max(self.aged.min(self.owner.state().hold()));
-        self.writer.set_low_water(self.low_water);
-        if self.writer.has_unannounced_low_water() {
+    }
+
+    fn report(&mut self, now: Instant) {
+        self.report_at = now + REPORT_EVERY;
+        // A busy log is never idle, so this is when its quiet groups learn the durable point.
+        if std::mem::take(&mut self.has_settled) || self.writer.has_unannounced_low_water() {
             self.writer.announce(); // sent with the next batches, or by `judge`
         }
-        self.metrics.vdl.set(vdl.0.cast_signed());
-        self.metrics.low_water.set(self.low_water.0.cast_signed());
+        self.metrics.vdl.set(self.writer.vdl().end.0.cast_signed());
+        self.metrics.low_water.set(self.low_water.mark().0.cast_signed());
         self.metrics.lead_bytes.set(self.writer.lead_bytes().cast_signed());
         self.owner
             .state()
