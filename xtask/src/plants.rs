@@ -27,7 +27,7 @@ impl Plant {
     }
 }
 
-const PLANTS: [Plant; 21] = [
+const PLANTS: [Plant; 23] = [
     Plant {
         name: "a block's checksum is not looked at",
         file: "crates/storage/segstore/src/pages/block.rs",
@@ -125,6 +125,18 @@ const PLANTS: [Plant; 21] = [
         file: "crates/storage/segstore/src/index/segment_index.rs",
         from: ".fold(self.state.vdl.end, Lsn::min);",
         to: ".fold(Lsn::MAX, Lsn::min);",
+    },
+    Plant {
+        name: "a flush into the base leaves out its deletions",
+        file: "crates/storage/segstore/src/background/flush.rs",
+        from: "deletes: flush.deletes.clone(),",
+        to: "deletes: Vec::new(),",
+    },
+    Plant {
+        name: "a slice is read beyond its range",
+        file: "crates/storage/segstore/src/pages/meta.rs",
+        from: "keys.start.max(from)..slice",
+        to: "keys.start.min(from).min(PageKey::MIN)..slice",
     },
     Plant {
         name: "a backup's replay forgets the groups that are not saved",

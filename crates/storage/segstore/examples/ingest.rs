@@ -1,7 +1,7 @@
 //! Fixed ingest work for `cargo xtask instructions`: `ingest KIND TIMES` prints the records in one round.
 //!
 //! The records are shaped like a bulk insert's: short, and alternating between a table and an index.
-//! `pack` is the writer's work, `ingest` a node's up to the acknowledgement, `flush` that and a page file.
+//! `pack` is the writer's work, `ingest` a node's up to the acknowledgement, `flush` that and folding into the base.
 //! Two kinds count pages instead: `read` is a node's answer to a miss, and `load` takes whole pages into the base.
 
 use std::hint::black_box;
@@ -135,16 +135,13 @@ fn ingest(batches: &[Bytes], records: u64) -> (Store, SegmentReport) {
 }
 
 fn flush(store: &Store, report: &SegmentReport) {
-    store.advance(SEGMENT, report);
+    store.advance(SEGMENT, &SegmentReport { low_water: report.vdl.end, ..report.clone() });
     assert!(store.flush_segment(SEGMENT).expect("flushes"));
 }
 
 fn load(batches: &[Bytes]) -> Store {
     let (store, report) = ingest(batches, PAGES);
-    flush(&store, &SegmentReport { low_water: report.vdl.end, ..report });
-    while store.stats().merges == 0 {
-        assert!(store.background().expect("works"));
-    }
+    flush(&store, &report);
     store
 }
 

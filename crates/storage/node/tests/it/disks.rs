@@ -150,6 +150,8 @@ impl env::Disk for Gated {
         self.disk.remove(path)
     }
     fn remove_dir(&self, path: &std::path::Path) -> Result<(), env::DiskError> {
+        // Another thread than the one that flushes may drop a segment.
+        drop(self.gate.lock().expect("no panic"));
         self.disk.remove_dir(path)
     }
     fn sync_dir(&self, directory: &std::path::Path) -> Result<(), env::DiskError> {
@@ -185,7 +187,7 @@ fn commits_do_not_wait_for_a_copy_that_is_dropped_while_files_are_written() {
     };
     hold(1).expect("held");
     let held = disk.gate.lock().expect("no panic");
-    append(&cluster, "a1", &heavy_batch(1, 0, 100, Span::ZERO, 1000));
+    append(&cluster, "a1", &heavy_batch(1, 0, 100, Span::ZERO, 2000));
     append(&cluster, "a1", &batch(1, 100, 101, record(99).meta.span));
     let waits = || disk.waits.load(std::sync::atomic::Ordering::SeqCst).then_some(());
     wait_for("a flush is under way", waits);

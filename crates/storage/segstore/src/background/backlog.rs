@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use types::SegmentId;
 
-use crate::compaction::policy::{self, Unflushed};
+use crate::compaction::policy;
 use crate::compaction::pressure::Pressure;
 use crate::pages::Layers;
-use crate::pages::stub::stub;
 use crate::segment::Segment;
 use crate::store::Store;
 
@@ -17,19 +16,19 @@ impl Store {
     /// what brings that.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.pressure(&self.all_segments()).is_behind()
+        self.pressure().is_behind()
     }
 
     /// Whether flushes are so far behind that parts from peers should wait, too.
     #[must_use]
     pub fn is_flush_behind(&self) -> bool {
-        self.pressure(&self.all_segments()).is_flush_behind()
+        self.pressure().is_flush_behind()
     }
 
     /// How near appends are to waiting for flushes or merges, from zero to one.
     #[must_use]
     pub fn backlog(&self) -> f64 {
-        self.pressure(&self.all_segments()).level().max(self.throttle.pile())
+        self.pressure().level().max(self.throttle.pile())
     }
 
     /// Whether the last unit of background work found so much to do that it should not rest.
@@ -50,24 +49,9 @@ impl Store {
     }
 
     /// How full the share of unflushed log is.
-    pub(super) fn pressure(&self, segments: &[Arc<Segment>]) -> Pressure {
-        let (mut bytes, mut is_downloading) = (self.images.bytes(), false);
-        for segment in segments {
-            let index = segment.read();
-            bytes += index.memory_bytes();
-            is_downloading |= stub(&index.files).is_some();
-        }
-        if is_downloading {
-            bytes += self.options.download_bytes();
-        }
-        Pressure::new(bytes, self.options.backlog_bytes_max(), || {
-            let sizes = |segment: &Arc<Segment>| {
-                let index = segment.read();
-                let waiting = index.waiting_for_peers() + index.waiting_for_clones();
-                (index.in_memory(index.flushable().1), index.in_memory(waiting))
-            };
-            segments.iter().map(sizes).collect()
-        })
+    pub(super) fn pressure(&self) -> Pressure {
+        let cached = self.images.bytes();
+        self.ledger().pressure(cached, &self.options)
     }
 }
 
@@ -82,13 +66,4 @@ pub(crate) fn pile(segment: &Segment) -> f64 {
 pub(super) fn merge_steps_owed(pile: f64, pressure: &Pressure) -> usize {
     const STEPS_MAX: f64 = 72.0;
     if pile < 1.0 { (STEPS_MAX * pile * (1.0 - pressure.level())) as usize } else { usize::MAX }
-}
-
-/// What a flush of this segment would take, if its deletions free so many bytes.
-pub(super) fn unflushed(segment: &Segment, frees: u64) -> Unflushed {
-    let index = segment.read();
-    // Links are not gone through where nothing can come of it.
-    let flushable = if index.bytes > 0 { index.flushable().1 } else { 0 };
-    let files = index.files.iter().map(|file| file.meta.bytes).sum();
-    Unflushed { bytes: index.bytes, flushable, frees, files }
 }

@@ -1,142 +1,195 @@
-//! Running merges: chooses the next one, advances it a step at a time, and commits its output. Repairs go first.
+//! Running a segment's merges: chooses the next one, advances it a step at a time, and commits its output. A repair
+//! goes first.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use types::Lsn;
 
-use crate::compaction::estimates;
-use crate::compaction::merge::{MergeJob, Merged, Sources, StepError};
-use crate::compaction::patch::{PendingRepair, find_damage};
+use super::backlog::pile;
+use crate::compaction::merge::{MergeJob, Merged, StepError};
+use crate::compaction::patch::find_damage;
 use crate::compaction::policy::{self, DELTA_LAYERS_MAX};
-use crate::compaction::{Merge, Work};
+use crate::compaction::sources::Sources;
+use crate::compaction::{Merge, Work, dense, estimates, usage};
 use crate::error::StoreError;
 use crate::keys::Keys;
+use crate::pages::file::distinct;
 use crate::pages::stub::is_downloading;
 use crate::pages::{Layers, PageFile};
-use crate::segment::NewFiles;
+use crate::segment::{NewFiles, Segment};
 use crate::store::Store;
 
 /// Delta layers of similar size that are merged together at least.
 const RUN: usize = 4;
 
+/// What came of looking at a segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    Made,
+    /// There may be work even if the segment does not change, when there is free space for example.
+    Later,
+    Idle,
+}
+
 impl Store {
     /// One step of the merge under way, or the choice of the next.
-    pub(super) fn merge(&self, work: &mut Work) -> Result<bool, StoreError> {
-        work.merge_steps += 1;
-        let Some(mut job) = work.merge.take() else { return self.begin_merge(work) };
-        let (fold_parts, bytes) = (self.options.fold_parts, self.options.merge_step_bytes);
-        let (segment, range) = (Arc::clone(&job.segment), job.sources.range());
-        let create = || self.create_file(&segment, range);
-        match job.step(&*self.engine, fold_parts, bytes, &create) {
+    pub(super) fn merge(
+        &self,
+        work: &mut Work,
+        segment: &Arc<Segment>,
+    ) -> Result<Progress, StoreError> {
+        work.pile = pile(segment);
+        work.merge_steps += usize::from(work.pile > 0.0);
+        let Some(mut job) = work.merge.take() else { return self.begin_merge(work, segment) };
+        match self.merge_step(&mut job) {
             Ok(false) => work.merge = Some(job),
-            Ok(true) => self.end_merge(work, job)?,
+            Ok(true) => self.end_merge(work, *job)?,
             Err(StepError::Output(error)) => {
-                self.abandon(work, job)?;
+                self.abandon(work, *job)?;
                 return Err(self.unless_full(&error));
             }
             Err(StepError::Input(error @ StoreError::Disk(_))) => {
-                self.abandon(work, job)?;
+                self.abandon(work, *job)?;
                 return Err(error);
             }
             // The file remembers what it is; the segment is merged again when it has been mended.
-            Err(StepError::Input(_)) => self.abandon(work, job)?,
+            Err(StepError::Input(_)) => self.abandon(work, *job)?,
         }
-        Ok(true)
+        Ok(Progress::Made)
     }
 
-    fn begin_merge(&self, work: &mut Work) -> Result<bool, StoreError> {
-        if self.merge_repair(work)? {
-            return Ok(true);
+    /// True when all is written.
+    pub(super) fn merge_step(&self, job: &mut MergeJob) -> Result<bool, StepError> {
+        let (segment, range) = (Arc::clone(&job.segment), job.sources.range());
+        let create = || self.create_file(&segment, range);
+        job.step(&*self.engine, self.options.fold_parts, self.options.merge_step_bytes, &create)
+    }
+
+    fn begin_merge(&self, work: &mut Work, segment: &Arc<Segment>) -> Result<Progress, StoreError> {
+        if work.repair.is_some() {
+            return self.begin_repair(work, segment);
         }
-        let segments = self.all_segments();
-        for step in 0..segments.len() {
-            let at = (work.turn + step) % segments.len();
-            let segment = &segments[at];
-            let (files, low_water, damaged) = {
-                let index = segment.read();
-                (Arc::clone(&index.files), index.state.low_water, index.is_damaged())
-            };
-            let (all, files) = (&files, &files[unsettled_delta_layers(&files, low_water)..]);
-            let deletes = files.iter().map(|file| file.meta.deletes as usize).sum();
-            let estimate = || estimates::by_merge(Layers::of(files), low_water);
-            let what = self.choose_merge(files, || work.freed_by_merge.get(all, deletes, estimate));
-            let what = what.or_else(|| work.fold_due(files, low_water));
-            let Some(what) = what.filter(|_| !damaged) else { continue };
-            let sources = Sources { files: files.to_vec(), what };
-            if !self.has_space_beside(self.merge_reserve(), segment, sources.stored())? {
-                continue;
+        let (files, low_water, wants_whole) = {
+            let index = segment.read();
+            if index.is_damaged() {
+                return Ok(Progress::Idle);
             }
-            work.turn = at + 1;
-            let low_water = low_water.min(sources.range().1);
-            let piece = self.piece(files);
-            // What cannot be read remembers that, and is mended first.
-            work.merge = MergeJob::new(Arc::clone(segment), sources, low_water, piece, None).ok();
-            return Ok(work.merge.is_some() || segment.read().is_damaged());
+            (Arc::clone(&index.files), index.state.low_water, index.whole_files_wanted > 0)
+        };
+        // What cannot be read remembers that, and is mended first.
+        let unreadable =
+            || if segment.read().is_damaged() { Progress::Made } else { Progress::Later };
+        let sources = match self.choose_merge(work, &files, low_water, wants_whole) {
+            Ok(Some(sources)) => sources,
+            Ok(None) if work.freed_by_merge.was_reused() => return Ok(Progress::Later),
+            Ok(None) => return Ok(Progress::Idle),
+            Err(_) => return Ok(unreadable()),
+        };
+        if !self.has_space_beside(self.merge_reserve(), segment, sources.stored())? {
+            return Ok(Progress::Later);
         }
-        Ok(false)
+        let (low_water, piece) = (low_water.min(sources.range().1), self.piece(&sources.files));
+        work.merge =
+            MergeJob::new(Arc::clone(segment), sources, low_water, piece, None).ok().map(Box::new);
+        Ok(if work.merge.is_some() { Progress::Made } else { unreadable() })
     }
 
-    /// The next mend whose merge may begin. Those are thrown away whose segment has other damage by now: that
-    /// is mended anew.
-    fn next_repair(&self, work: &mut Work) -> Option<PendingRepair> {
-        while let Some(repair) = work.repairs.pop_front() {
-            let (places, _) = find_damage(&repair.segment.read().files);
-            if places == repair.patch.places && !places.is_empty() {
-                return Some(repair);
-            }
-            work.discard(&repair.segment, repair.patch);
-        }
-        None
-    }
-
-    /// Begins the merge of a mend; false when none waits, or there is no room for it.
-    fn merge_repair(&self, work: &mut Work) -> Result<bool, StoreError> {
-        let Some(repair) = self.next_repair(work) else { return Ok(false) };
-        let segment = Arc::clone(&repair.segment);
+    /// Begins the merge of a mend, if there is room for it. It is thrown away if the segment has other damage by now:
+    /// that is mended anew.
+    fn begin_repair(
+        &self,
+        work: &mut Work,
+        segment: &Arc<Segment>,
+    ) -> Result<Progress, StoreError> {
         let (files, low_water) = {
             let index = segment.read();
-            (index.files.to_vec(), index.state.low_water)
+            (Arc::clone(&index.files), index.state.low_water)
         };
-        let needed: u64 = files.iter().map(|file| file.meta.stored).sum();
-        if !self.has_space(&segment, needed)? {
-            work.repairs.push_back(repair);
-            return Ok(false);
+        let (places, _) = find_damage(&files);
+        if let Some(patch) =
+            work.repair.take_if(|patch| places != patch.places || places.is_empty())
+        {
+            work.discard(patch);
+            return Ok(Progress::Made);
         }
-        let (piece, all) = (self.piece(&files), 0..Layers::of(&files).base.len());
-        let sources = Sources { files, what: Merge::Base(all) };
-        let low_water = low_water.min(sources.range().1);
-        let patch = Some(repair.patch);
-        match MergeJob::new(Arc::clone(&segment), sources, low_water, piece, patch) {
-            Ok(job) => work.merge = Some(job),
-            Err(patch) => patch.into_iter().for_each(|patch| work.discard(&segment, patch)),
+        if !self.has_space(segment, distinct(&files).map(|file| file.meta.stored).sum())? {
+            return Ok(Progress::Later);
         }
-        Ok(true)
+        let sources = Sources::new(&files, Merge::Base(0..Layers::of(&files).base.len()));
+        let (low_water, piece) = (low_water.min(sources.range().1), self.piece(&files));
+        match MergeJob::new(Arc::clone(segment), sources, low_water, piece, work.repair.take()) {
+            Ok(job) => work.merge = Some(Box::new(job)),
+            Err(patch) => patch.into_iter().for_each(|patch| work.discard(patch)),
+        }
+        Ok(Progress::Made)
     }
 
     fn choose_merge(
         &self,
-        files: &[Arc<PageFile>],
-        frees: impl FnOnce() -> Vec<u64>,
-    ) -> Option<Merge> {
+        work: &mut Work,
+        all: &Arc<Vec<Arc<PageFile>>>,
+        low_water: Lsn,
+        wants_whole: bool,
+    ) -> Result<Option<Sources>, StoreError> {
+        let files = &all[unsettled_delta_layers(all, low_water)..];
         let layers = Layers::of(files);
+        let whole = |what: Option<Merge>| what.map(|what| Sources::new(files, what));
         if is_downloading(files) {
             let local = layers.delta_layers.iter().take_while(|file| file.as_remote().is_none());
-            return merge_above(&layers.delta_layers[..local.count()]);
+            let what = merge_above(&layers.delta_layers[..local.count()]);
+            return Ok(whole(what.or_else(|| work.fold_due(files, low_water))));
         }
-        let metas = |files: &[Arc<PageFile>]| files.iter().map(|f| f.meta).collect::<Vec<_>>();
-        let frees = frees();
-        let (delta_layers, base) = (metas(layers.delta_layers), metas(layers.base));
-        let oldest = layers.delta_layers.last();
-        let blocking = oldest.into_iter().flat_map(|oldest| layers.behind(oldest));
-        let chosen =
-            policy::merge(&delta_layers, &base, &frees, self.options.base_bytes_min, blocking);
-        chosen.or_else(|| self.keys.merge_to_encrypt(files))
+        let slice = layers.base.iter().position(|entry| entry.meta.slice.is_some());
+        if let Some(at) = slice.filter(|_| wants_whole) {
+            return Ok(whole(Some(Merge::Base(at..at + 1))));
+        }
+        let deletes = files.iter().map(|file| file.meta.deletes as usize).sum();
+        let frees =
+            work.freed_by_merge.get(all, deletes, || estimates::by_merge(layers, low_water));
+        let (delta_layers, base) = usage::measure(layers, &frees)?;
+        let what = policy::merge(&delta_layers, &base, self.options.base_bytes_min);
+        if let Some(Merge::Base(entries)) = &what
+            && !wants_whole
+            && let Some(range) = self.densest_part(layers, entries, &base[entries.clone()])?
+        {
+            return Sources::of_keys(files, range.from, range.until).map(Some);
+        }
+        Ok(whole(
+            what.or_else(|| self.keys.merge_to_encrypt(files))
+                .or_else(|| work.fold_due(files, low_water)),
+        ))
+    }
+
+    /// A small part of these entries that has most of the changes for which they are due, as the end of a growing table
+    /// has. The rest of them need not be written again.
+    fn densest_part(
+        &self,
+        layers: Layers<'_>,
+        entries: &std::ops::Range<usize>,
+        used: &[policy::BaseUsage],
+    ) -> Result<Option<dense::Dense>, StoreError> {
+        let (bytes, changes) =
+            used.iter().fold((0, 0), |sum, of| (sum.0 + of.bytes, sum.1 + of.changes));
+        let least = self.dense_bytes_min(layers.base);
+        if changes < least || changes * policy::SHARE_CHANGED < bytes {
+            return Ok(None);
+        }
+        let until = layers.base.get(entries.end).and_then(|next| next.meta.from);
+        let base = (&layers.base[entries.clone()], until);
+        let ranges = dense::ranges(base, &usage::changes(layers, entries)?, |_| false, least);
+        let densest = ranges.into_iter().max_by_key(|range| range.changes);
+        Ok(densest.filter(|range| range.changes * 3 >= changes && range.bytes * 4 <= bytes))
+    }
+
+    pub(super) fn dense_bytes_min(&self, base: &[Arc<PageFile>]) -> u64 {
+        policy::dense_bytes_min(self.piece(base), self.options.base_bytes_min)
     }
 
     /// Bytes of one of a segment's base files.
-    fn piece(&self, files: &[Arc<PageFile>]) -> u64 {
-        let bytes = |files: &[Arc<PageFile>]| files.iter().map(|file| file.meta.bytes).sum::<u64>();
+    pub(super) fn piece(&self, files: &[Arc<PageFile>]) -> u64 {
+        let bytes =
+            |files: &[Arc<PageFile>]| files.iter().map(|file| file.meta.own_bytes()).sum::<u64>();
         let Layers { delta_layers, base } = Layers::of(files);
         // In a load, the delta layers are most of the base to come.
         policy::piece(bytes(base).max(bytes(delta_layers) / 2), self.options.base_bytes_min)
@@ -147,13 +200,16 @@ impl Store {
         self.note_refused(segment.id, &job.refused);
         let Merged { sources, outputs, horizon, patch } = job.finish();
         let is_repair = patch.is_some();
-        patch.into_iter().for_each(|patch| work.discard(&segment, patch));
+        patch.into_iter().for_each(|patch| work.discard(patch));
         let (files, flushed) = {
             let index = segment.read();
             (Arc::clone(&index.files), index.flushed)
         };
         let bytes: u64 = outputs.iter().map(|file| file.meta.stored).sum();
-        let all = merged(&files, &sources, &outputs);
+        // Should the commit fail, the merge is chosen again.
+        self.ledger().merging.push(segment.id);
+        let all =
+            sources.replace_in(&files, &outputs).inspect_err(|_| work.remove_later(&outputs))?;
         drop((files, sources));
         self.commit(work, &segment, NewFiles { files: all, flushed, horizon }, outputs)?;
         self.counters.mends.fetch_add(u64::from(is_repair), Ordering::Relaxed);
@@ -185,39 +241,6 @@ fn merge_above(delta_layers: &[Arc<PageFile>]) -> Option<Merge> {
         count @ RUN.. => Some(Merge::DeltaLayers(0..count)),
         _ => (delta_layers.len() > DELTA_LAYERS_MAX).then_some(Merge::DeltaLayers(0..RUN)),
     }
-}
-
-/// The files after a merge: its outputs in the place of what they replace, without the oldest delta layers
-/// that the base has taken in. Flushes may have come meanwhile, on top.
-fn merged(
-    files: &[Arc<PageFile>],
-    sources: &Sources,
-    outputs: &[Arc<PageFile>],
-) -> Vec<Arc<PageFile>> {
-    let replaced = |file: &Arc<PageFile>| sources.replaced().iter().any(|r| Arc::ptr_eq(r, file));
-    let is_base = matches!(sources.what, Merge::Base(_));
-    let Layers { delta_layers, base } = Layers::of(files);
-    let place = |layer: &[Arc<PageFile>], mine: bool| {
-        let mut kept: Vec<_> = layer.iter().filter(|file| !replaced(file)).cloned().collect();
-        if mine {
-            // Delta layers are newest first, the base is in the order of keys.
-            let newer = |file: &Arc<PageFile>, new: &Arc<PageFile>| match is_base {
-                true => file.meta.from < new.meta.from,
-                false => file.meta.low >= new.meta.high,
-            };
-            let at = |new: &Arc<PageFile>| kept.partition_point(|file| newer(file, new));
-            let at = outputs.first().map_or(0, at);
-            kept.splice(at..at, outputs.iter().cloned());
-        }
-        kept
-    };
-    let (mut delta_layers, base) = (place(delta_layers, !is_base), place(base, is_base));
-    let below = Layers { delta_layers: &[], base: &base };
-    let is_taken_in =
-        |delta_layer: &mut _| !base.is_empty() && below.behind(delta_layer).next().is_none();
-    while delta_layers.pop_if(is_taken_in).is_some() {}
-    delta_layers.extend(base);
-    delta_layers
 }
 
 /// How many of the newest delta layers a merge leaves alone, as if they had been flushed after it began.

@@ -1,6 +1,6 @@
-//! Work that yields to reads and appends, one unit at a time.
+//! Work that yields to reads and appends, one unit at a time for each segment.
 //!
-//! Reading order: [`backlog`], `flush`, `retention` and `spares` (the log's files), `merge`, `scheduler`.
+//! Reading order: [`backlog`], `merge`, `flush`, `retention` and `spares` (the log's files), `scheduler`.
 
 pub(crate) mod backlog;
 mod flush;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use types::Lsn;
 use wire::PackedBatch;
 
-use crate::compaction::Work;
 use crate::error::StoreError;
 use crate::index::Run;
 use crate::log::{Entry, Kind, LogError};
@@ -20,16 +20,16 @@ const COPY_RETAINS: u64 = 8;
 
 impl Store {
     /// Frees the log's oldest lives when more than the retention is held.
-    pub(crate) fn retire(&self, work: &mut Work) -> Result<bool, StoreError> {
+    pub(crate) fn retire(&self) -> Result<bool, StoreError> {
         let (oldest, newest) = {
             let log = lock(&self.log);
             (log.oldest_needed(), log.position().life)
         };
-        let segments = self.all_segments();
         let retain = self.log_retained();
         let mut bytes = 0;
         for life in (oldest..newest).take_while(|life| self.lives.bytes_from(*life) > retain) {
-            self.flush_out_of(work, &segments, life)?;
+            let segments = self.segments_in(oldest, life);
+            self.flush_out_of(&segments, life)?;
             // When most of them waits for a durable point or a missing part, copying it forward would free
             // little or nothing. With more lives it will: a volume that nobody opens waits for ever.
             bytes += self.lives.get(life).map_or(0, |file| file.bytes);
@@ -84,18 +84,18 @@ impl Store {
     /// Empties the oldest log file that is damaged or missing, and those before it: what they held is in
     /// memory, and goes to page files, to manifests, or to the log's end. False when there is none, or when
     /// something in it cannot be read and waits for a durable point to be flushed.
-    pub(crate) fn retire_damaged(&self, work: &mut Work) -> Result<bool, StoreError> {
-        let (damaged, newest) = {
+    pub(crate) fn retire_damaged(&self) -> Result<bool, StoreError> {
+        let (damaged, oldest, newest) = {
             let log = lock(&self.log);
-            (log.damaged(), log.position().life)
+            (log.damaged(), log.oldest_needed(), log.position().life)
         };
         let Some((life, _)) = damaged.first() else { return Ok(false) };
         let roll = || lock(&self.log).roll(0).map_err(|error| self.log_failed(error));
         if *life == newest {
             roll()?;
         }
-        let segments = self.all_segments();
-        self.flush_out_of(work, &segments, *life)?;
+        let segments = self.segments_in(oldest, *life);
+        self.flush_out_of(&segments, *life)?;
         if !self.empty(&segments, *life)? {
             return Ok(false);
         }
@@ -104,16 +104,26 @@ impl Store {
         Ok(true)
     }
 
-    /// Flushes what may be flushed of this life and those before it.
-    fn flush_out_of(
-        &self,
-        work: &mut Work,
-        segments: &[Arc<Segment>],
-        life: u64,
-    ) -> Result<(), StoreError> {
-        for segment in segments {
-            if !segment.read().unflushed_in(life).is_empty() {
-                self.flush(work, segment)?;
+    /// The segments that have entries in these lives.
+    fn segments_in(&self, oldest: u64, newest: u64) -> Vec<Arc<Segment>> {
+        match self.appended.between(oldest, newest) {
+            Some(ids) => ids.into_iter().filter_map(|id| self.segment(id).ok()).collect(),
+            None => self.all_segments(),
+        }
+    }
+
+    /// Flushes what may be flushed of this life and those before it; only up to the low-water mark if that is enough.
+    fn flush_out_of(&self, segments: &[Arc<Segment>], life: u64) -> Result<(), StoreError> {
+        let limit = |segment: &Segment| {
+            let index = segment.read();
+            let (last, mark) = (index.unflushed_in(life).last()?.last, index.state.low_water);
+            Some(if last <= mark { mark } else { Lsn::MAX })
+        };
+        for segment in segments.iter().filter(|segment| limit(segment).is_some()) {
+            let mut work = self.work(segment.id);
+            // Another thread may have flushed or dropped it meanwhile.
+            if let Some(limit) = limit(segment).filter(|_| self.still_held(segment).is_ok()) {
+                self.flush(&mut work, segment, limit)?;
             }
         }
         Ok(())
@@ -123,20 +133,31 @@ impl Store {
     /// something there cannot be read.
     fn empty(&self, segments: &[Arc<Segment>], life: u64) -> Result<bool, StoreError> {
         for segment in segments {
+            let is_state_unsaved = || {
+                let state_at = segment.read().state_at;
+                state_at.life <= life && segment.manifest().state_at < state_at
+            };
+            if segment.read().unflushed_in(life).is_empty() && !is_state_unsaved() {
+                continue;
+            }
+            let _work = self.work(segment.id);
+            if self.still_held(segment).is_err() {
+                continue;
+            }
             let rest = segment.read().unflushed_in(life);
             for runs in rest.chunks(PORTION_RUNS) {
                 if !self.copy_forward(segment, runs)? {
                     return Ok(false);
                 }
             }
-            let state_at = segment.read().state_at;
-            if state_at.life <= life && segment.manifest().state_at < state_at {
+            if is_state_unsaved() {
                 self.save(segment, None, |_| {})?;
             }
         }
         for segment in segments {
             segment.write().forget_life(life);
         }
+        self.appended.forget_through(life);
         lock(&self.log).retire(life);
         Ok(true)
     }
@@ -165,6 +186,7 @@ impl Store {
         self.counters.log_bytes_written.fetch_add(bytes, Ordering::Relaxed);
         let mut index = segment.write();
         for (batch, location) in batches.iter().zip(locations) {
+            self.appended.note(location.life, segment.id);
             index.insert(batch, location);
             index.applied = location.position();
         }

@@ -10,10 +10,12 @@ use crate::store::Store;
 use crate::sync::lock;
 
 impl Store {
-    /// Spare log files to keep: one flush frees several, and a new one has to be zeroed first.
+    /// Spare log files to keep. A new one has to be zeroed first, so all that are freed are used again, unless the log
+    /// was far longer than usual or space is low.
     fn spares_max(&self) -> usize {
         let Options { log_retain_bytes, log_file_bytes, .. } = self.options;
-        (log_retain_bytes / 4 / log_file_bytes).clamp(2, 8) as usize
+        let usual = if self.is_low_on_space() { 0 } else { log_retain_bytes / log_file_bytes };
+        usual.max(2) as usize
     }
 
     pub(super) fn recycle_log(&self) -> Result<bool, StoreError> {

@@ -14,33 +14,41 @@ const DELETES_PER_REUSE: usize = 256;
 
 type Files = Vec<Arc<PageFile>>;
 
-/// Recent estimates. Background work asks at every step, and an estimate reads all of a segment's deletions, so
-/// without reuse dropping many tables would take quadratic time. An old estimate is too low, never too high.
+/// A segment's last estimate. Background work asks at every change, and an estimate reads all of a segment's deletions,
+/// so without reuse dropping many tables would take quadratic time. An old estimate is too low, never too high.
 #[derive(Default)]
-pub(crate) struct Estimates<T>(Vec<Estimate<T>>);
-
-struct Estimate<T> {
+pub(crate) struct Estimates<T> {
     files: Weak<Files>,
     reuses: usize,
+    was_reused: bool,
     value: T,
 }
 
 impl<T: Clone> Estimates<T> {
-    /// The estimate for the segment that has these files and this many deletions.
+    /// The estimate for these files and this many deletions.
     pub(crate) fn get(
         &mut self,
         files: &Arc<Files>,
         deletes: usize,
         make: impl FnOnce() -> T,
     ) -> T {
-        self.0.retain(|old| old.reuses > 0 && old.files.strong_count() > 0);
-        if let Some(old) = self.0.iter_mut().find(|old| old.files.as_ptr() == Arc::as_ptr(files)) {
-            old.reuses -= 1;
-            return old.value.clone();
+        self.was_reused = self.reuses > 0 && self.files.as_ptr() == Arc::as_ptr(files);
+        if self.was_reused {
+            self.reuses -= 1;
+        } else {
+            (self.files, self.reuses, self.value) =
+                (Arc::downgrade(files), deletes / DELETES_PER_REUSE, make());
         }
-        let (value, reuses) = (make(), deletes / DELETES_PER_REUSE);
-        self.0.push(Estimate { files: Arc::downgrade(files), reuses, value: value.clone() });
-        value
+        self.value.clone()
+    }
+
+    /// Whether the last answer was an old one, so that the segment has to be looked at again. Says so once.
+    pub(crate) fn was_reused(&mut self) -> bool {
+        std::mem::take(&mut self.was_reused)
+    }
+
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.reuses > 0 && self.files.strong_count() > 0
     }
 }
 

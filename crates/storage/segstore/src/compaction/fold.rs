@@ -10,8 +10,8 @@ use types::{Engine, Lsn, PageKey};
 use crate::pages::Layers;
 use crate::pages::version::{Found, Place, Version, What};
 
-/// A chain with this many bytes of parts is folded whatever its length, unless the page is larger.
-const CHAIN_BYTES: usize = 8192;
+/// The size of a page where none is known. A chain with this many bytes of parts is folded whatever its length.
+pub(crate) const PAGE_BYTES: usize = 8192;
 
 /// Above the low-water mark an image is extra, as the parts stay too. There a chain gets one only after this
 /// many times `fold_parts` parts.
@@ -84,7 +84,7 @@ impl Folder<'_> {
     }
 
     fn is_long(&self, versions: &[Version]) -> bool {
-        let (mut parts, mut part_bytes, mut page_bytes) = (0, 0, CHAIN_BYTES);
+        let (mut parts, mut part_bytes, mut page_bytes) = (0, 0, PAGE_BYTES);
         for version in versions {
             match &version.what {
                 What::Apply(body) => {

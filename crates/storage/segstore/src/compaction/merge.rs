@@ -1,6 +1,6 @@
 //! Merging page files, a step at a time: adjacent delta layers into one, or a range of the base and what the
-//! delta layers have for its keys into new base files (`pages::layers`). A merge of all files may carry a
-//! [`Patch`]: pages from peers that replace damaged versions.
+//! delta layers have for its keys into new base files (`pages::layers`). A flush adds what memory has
+//! for them. A merge of all files may carry a [`Patch`]: pages from peers that replace damaged versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use types::{Engine, Lsn, PageKey};
 use super::fold::Folder;
 use super::patch::Patch;
 use super::policy::Merge;
+use super::sources::Sources;
 use crate::error::StoreError;
 use crate::pages::bad::WHOLE;
 use crate::pages::original::Original;
@@ -48,90 +49,6 @@ pub(crate) enum StepError {
     Output(DiskError),
 }
 
-/// What a merge reads, and what its output takes the place of.
-pub(crate) struct Sources {
-    /// All files of the segment, as they were when it began.
-    pub(crate) files: Vec<Arc<PageFile>>,
-    pub(crate) what: Merge,
-}
-
-impl Sources {
-    /// The files that the outputs replace. Delta layers that a base merge has read stay until the base
-    /// has taken in all their changes.
-    pub(crate) fn replaced(&self) -> &[Arc<PageFile>] {
-        let delta_layers = Layers::of(&self.files).delta_layers.len();
-        match &self.what {
-            Merge::DeltaLayers(range) => &self.files[range.clone()],
-            Merge::Base(range) => &self.files[delta_layers + range.start..delta_layers + range.end],
-        }
-    }
-
-    /// What is written holds versions with ends in this range.
-    pub(crate) fn range(&self) -> (Lsn, Lsn) {
-        let ends = |files: &[Arc<PageFile>]| {
-            let low = files.last().map_or(Lsn::ZERO, |file| file.meta.low);
-            (low, files.first().map_or(Lsn::ZERO, |file| file.meta.high))
-        };
-        match self.what {
-            Merge::DeltaLayers(_) => ends(self.replaced()),
-            // Where there are no delta layers, nothing has been written above the newest base file.
-            Merge::Base(_) => {
-                (Lsn::ZERO, self.files.iter().map(|file| file.meta.high).max().unwrap_or_default())
-            }
-        }
-    }
-
-    /// Keys that the outputs are for: from the first, up to the second or to the end.
-    pub(crate) fn keys(&self) -> (PageKey, Option<PageKey>) {
-        let Merge::Base(range) = &self.what else { return (PageKey::MIN, None) };
-        let from = |at: usize| Layers::of(&self.files).base.get(at).and_then(|file| file.meta.from);
-        (from(range.start).unwrap_or(PageKey::MIN), from(range.end))
-    }
-
-    /// Bytes that the inputs take on disk, about: the room that the outputs need.
-    pub(crate) fn stored(&self) -> u64 {
-        let sum = |files: &[Arc<PageFile>]| {
-            files.iter().fold((0, 0), |(a, b), file| (a + file.meta.bytes, b + file.meta.stored))
-        };
-        let ((plain, stored), (above, above_stored)) =
-            (sum(self.replaced()), sum(self.delta_layers()));
-        let taken = u128::from(self.bytes().saturating_sub(plain));
-        stored + (taken * u128::from(above_stored) / u128::from(above.max(1))) as u64
-    }
-
-    /// Uncompressed bytes that are read, about.
-    pub(crate) fn bytes(&self) -> u64 {
-        let replaced: u64 = self.replaced().iter().map(|file| file.meta.bytes).sum();
-        if matches!(self.what, Merge::DeltaLayers(_)) {
-            return replaced;
-        }
-        let (from, until) = self.keys();
-        let keys = from..until.unwrap_or(PageKey::MAX);
-        let delta_layers = Layers::of(&self.files).delta_layers.iter();
-        let of = |file: &Arc<PageFile>| file.bytes_in(std::slice::from_ref(&keys)).unwrap_or(0);
-        replaced + delta_layers.map(of).sum::<u64>()
-    }
-
-    /// Delta layers that are read, newest first.
-    fn delta_layers(&self) -> &[Arc<PageFile>] {
-        match &self.what {
-            Merge::DeltaLayers(range) => &self.files[range.clone()],
-            Merge::Base(_) => Layers::of(&self.files).delta_layers,
-        }
-    }
-
-    /// What lies below what is written.
-    fn below(&self) -> Layers<'_> {
-        let layers = Layers::of(&self.files);
-        match &self.what {
-            Merge::DeltaLayers(range) => {
-                Layers { delta_layers: &layers.delta_layers[range.end..], ..layers }
-            }
-            Merge::Base(_) => Layers::default(),
-        }
-    }
-}
-
 /// A page whose versions are too many for one step (S31).
 #[derive(Default)]
 struct LongChain {
@@ -166,6 +83,7 @@ pub(crate) struct MergeJob {
     done: Vec<Arc<PageFile>>,
     /// Bytes at which an output is followed by another.
     cut_at: u64,
+    until: Option<PageKey>,
 }
 
 /// What came of a merge.
@@ -190,7 +108,8 @@ impl MergeJob {
         match MergeJob::open(&sources, patch.as_ref()) {
             Ok((base, delta_layers, deletes, pages)) => {
                 let bytes = sources.bytes();
-                let pieces = (bytes / piece.max(1)).max(1);
+                // Folding may make more of the inputs, and a little more should not get a file of its own.
+                let even = (bytes / (bytes / piece.max(1)).max(1)).max(piece);
                 let kept = deletes.iter().filter(|delete| sources.keeps(delete, low_water));
                 Ok(MergeJob {
                     segment,
@@ -205,7 +124,8 @@ impl MergeJob {
                     chain: LongChain::default(),
                     writer: None,
                     done: Vec::new(),
-                    cut_at: bytes / pieces + 1,
+                    cut_at: even.saturating_add(even / 8),
+                    until: sources.keys().1,
                     sources,
                 })
             }
@@ -219,9 +139,10 @@ impl MergeJob {
         patch: Option<&Patch>,
     ) -> Result<(Vec<Cursor>, Vec<Cursor>, Vec<RangeDelete>, Option<Cursor>), StoreError> {
         let (from, _) = sources.keys();
-        let mut deletes = Vec::new();
+        let mut deletes =
+            sources.memory.as_ref().map_or_else(Vec::new, |memory| memory.deletes.clone());
         let mut open = |file: &Arc<PageFile>| -> Result<Option<Cursor>, StoreError> {
-            let without = patch.map_or_else(BTreeSet::new, |patch| patch.places_of(file));
+            let mut without = patch.map_or_else(BTreeSet::new, |patch| patch.places_of(file));
             let loaded = match file.loaded() {
                 Ok(loaded) => loaded,
                 // Without its index the whole file is one hole, its deletions included.
@@ -229,6 +150,7 @@ impl MergeJob {
                 Err(error) => return Err(error),
             };
             deletes.extend(loaded.deletes.iter().cloned());
+            without.extend(sources.dead_blocks(file, &loaded.blocks));
             Cursor::without(Arc::clone(file), &from, without).map(Some)
         };
         let mut cursors = |files: &mut dyn Iterator<Item = &Arc<PageFile>>| {
@@ -261,7 +183,7 @@ impl MergeJob {
         bytes: u64,
         create: Create<'_>,
     ) -> Result<bool, StepError> {
-        let limit = self.bytes_read() + bytes;
+        let limit = self.bytes_read().saturating_add(bytes.max(1));
         while self.bytes_read() < limit {
             let Some(key) = self.next_key()? else {
                 self.finish_output(create).map_err(StepError::Output)?;
@@ -295,9 +217,9 @@ impl MergeJob {
     }
 
     fn next_key(&mut self) -> Result<Option<PageKey>, StepError> {
-        let (_, until) = self.sources.keys();
+        let until = self.until;
         let pages = self.patch.iter_mut().filter_map(|(_, pages)| pages.as_mut());
-        let mut next: Option<PageKey> = None;
+        let mut next = self.sources.memory.as_ref().and_then(|memory| memory.keys.last().copied());
         for cursor in self.base.iter_mut().chain(&mut self.delta_layers).chain(pages) {
             let key = cursor.peek().map_err(StepError::Input)?;
             next = [next, key].into_iter().flatten().min();
@@ -310,7 +232,7 @@ impl MergeJob {
         let mut versions = std::mem::take(&mut self.chain.pending);
         // What is pending is folded again, so at least as much is added. A patch goes before all of a key's versions.
         let pending: u64 = versions.iter().map(Version::memory).sum();
-        let budget = &mut if self.is_repair() { u64::MAX } else { bytes.max(pending) };
+        let budget = &mut if self.is_repair() { u64::MAX } else { bytes.max(pending).max(1) };
         for cursor in &mut self.base {
             cursor
                 .take_with_blocks(key, &mut versions, &mut self.originals, budget)
@@ -325,6 +247,14 @@ impl MergeJob {
                 .map_err(StepError::Input)?;
         }
         versions.extend(above.into_iter().filter(|version| version.span.end > covered));
+        // With budget left, the files have given all that they have of this key.
+        if let Some(memory) = self.sources.memory.as_mut().filter(|_| *budget > 0)
+            && memory.keys.pop_if(|next| next == key).is_some()
+        {
+            let older = versions.len();
+            versions.extend(memory.table.newest_first(key, memory.ends.0, memory.ends.1));
+            versions[older..].reverse();
+        }
         let mut deletes = self.sweep.covering(key);
         if matches!(self.sources.what, Merge::DeltaLayers(_)) {
             deletes.retain(|(end, _)| *end > covered);
@@ -411,23 +341,5 @@ impl MergeJob {
     pub(crate) fn abandon(self) -> Result<(Vec<Arc<PageFile>>, Option<Patch>), DiskError> {
         self.writer.map_or(Ok(()), PageWriter::abandon)?;
         Ok((self.done, self.patch.map(|(patch, _)| patch)))
-    }
-}
-
-impl Sources {
-    /// Whether a deletion is still to be known by who reads the outputs.
-    fn keeps(&self, delete: &RangeDelete, low_water: Lsn) -> bool {
-        match self.what {
-            Merge::DeltaLayers(_) => {
-                let below = self.below();
-                delete.span.end > below.covered_everywhere()
-                    && !(below.is_empty() && delete.span.end <= low_water)
-            }
-            Merge::Base(_) => {
-                let (from, until) = self.keys();
-                let meets = from < delete.to && until.is_none_or(|until| delete.from < until);
-                delete.span.end > low_water && meets
-            }
-        }
     }
 }

@@ -8,7 +8,6 @@ use types::{Lsn, PageKey};
 
 use crate::pages::PageFile;
 use crate::pages::bad::united;
-use crate::segment::Segment;
 
 /// The pages of certain keys as of one read point, as peers have them. They stand for every version of
 /// those keys at or below it.
@@ -36,12 +35,6 @@ impl Patch {
         let after = self.holes.partition_point(|hole| hole.start <= *key);
         after.checked_sub(1).and_then(|at| self.holes.get(at)).is_some_and(|hole| *key < hole.end)
     }
-}
-
-/// A mend whose pages are here, waiting for its merge.
-pub(crate) struct PendingRepair {
-    pub(crate) segment: Arc<Segment>,
-    pub(crate) patch: Patch,
 }
 
 /// Damaged places of a segment's files, and the keys that they hide.

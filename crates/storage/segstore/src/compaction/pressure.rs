@@ -4,48 +4,31 @@
 //! wait for a durable point, which only further appends can bring.
 
 /// How full the share of unflushed log is.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pressure {
-    bytes: u64,
-    limit: u64,
+    pub(super) bytes: u64,
+    pub(super) limit: u64,
     /// Memory that flushes would free now.
-    freeable: u64,
+    pub(super) freeable: u64,
     /// Memory of parts that wait for a missing part, a segment's copy or a clone.
-    waiting: u64,
-    /// The segment whose flush frees most.
-    largest: Option<usize>,
+    pub(super) waiting: u64,
 }
 
 impl Pressure {
-    /// `segments` lists each one's freeable and waiting bytes. It is called only above half of the limit.
-    pub(crate) fn new(
-        bytes: u64,
-        limit: u64,
-        segments: impl FnOnce() -> Vec<(u64, u64)>,
-    ) -> Pressure {
-        if bytes <= limit / 2 {
-            return Pressure { bytes, limit, ..Pressure::default() };
-        }
-        let segments = segments();
-        Pressure {
-            bytes,
-            limit,
-            freeable: segments.iter().map(|(freeable, _)| freeable).sum(),
-            waiting: segments.iter().map(|(_, waiting)| waiting).sum(),
-            largest: (0..segments.len()).max_by_key(|at| segments[*at].0),
-        }
-    }
-
     /// Memory that flushes may always fall behind by, however much cannot be flushed. Without it they would write
     /// a file for each batch.
     fn allowance(&self) -> u64 {
         self.limit / 8
     }
 
-    /// The segment to flush, even if most of it must stay in memory.
-    pub(crate) fn flush(&self) -> Option<usize> {
-        let is_near = self.bytes > self.limit - self.limit / 4;
-        self.largest.filter(|_| is_near && self.freeable > self.allowance() / 2)
+    /// Whether flushes no longer wait for the low-water mark (S36).
+    pub(crate) fn is_short(&self) -> bool {
+        self.bytes > self.limit / 8 * 5
+    }
+
+    /// Whether the segment that frees most is flushed, even if most of it must stay in memory.
+    pub(crate) fn forces_flush(&self) -> bool {
+        self.bytes > self.limit - self.limit / 4 && self.freeable > self.allowance() / 2
     }
 
     /// How near appends are to waiting for flushes: zero up to half of the limit, one when they wait.
@@ -79,15 +62,14 @@ mod tests {
         for (freeable, waiting) in sizes().flat_map(|one| sizes().map(move |other| (one, other))) {
             for undurable in sizes() {
                 let bytes = freeable + waiting + undurable;
-                let segments = || vec![(0, waiting), (freeable / 3, 0), (freeable / 3 * 2, 0)];
-                let pressure = Pressure::new(bytes, LIMIT, segments);
+                let pressure = Pressure { bytes, limit: LIMIT, freeable, waiting };
                 assert!(
                     pressure.level() == 0.0 || (bytes > LIMIT / 2 && freeable > 0),
                     "{pressure:?}"
                 );
                 if pressure.is_flush_behind() {
                     assert_eq!(pressure.level(), 1.0);
-                    assert_eq!(pressure.flush(), Some(2), "{pressure:?}");
+                    assert!(pressure.forces_flush() && pressure.is_short(), "{pressure:?}");
                 } else if pressure.is_behind() {
                     assert!(waiting > LIMIT * 3 / 4, "{pressure:?}");
                 } else {

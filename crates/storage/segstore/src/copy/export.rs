@@ -11,6 +11,9 @@ use crate::pages::PageFile;
 use crate::segment::manifest::Version;
 use crate::store::Store;
 
+/// For so many flushes after an older peer's request, no new slices are made (S39).
+const WHOLE_FOR_FLUSHES: u32 = 64;
+
 /// A segment's files, pinned while this lives, to be copied by a peer.
 pub struct Export {
     /// The manifest's own encoding.
@@ -60,7 +63,7 @@ impl Store {
     /// The same for a node that reads only store format 4: it gets the files uncompressed.
     ///
     /// # Errors
-    /// Also when this store is encrypted: that node would store the pages in the clear.
+    /// As [`Store::export_as_v5`]. Also when this store is encrypted: that node would store the pages in the clear.
     pub fn export_as_v4(&self, id: SegmentId) -> Result<Export, StoreError> {
         if self.keys.encrypts() {
             return Err(StoreError::Invalid(format!(
@@ -82,6 +85,15 @@ impl Store {
         if version < Version::V6 && !manifest.addresses.is_empty() {
             return Err(StoreError::Invalid(format!(
                 "segment {id} is still being downloaded from its backup; the requesting node must wait for that, or be upgraded"
+            )));
+        }
+        if version < Version::V6 && index.files.iter().any(|file| file.meta.slice.is_some()) {
+            drop(index);
+            let mut index = segment.write();
+            index.whole_files_wanted = WHOLE_FOR_FLUSHES;
+            index.count_files();
+            return Err(StoreError::Invalid(format!(
+                "segment {id} is being rewritten for a node of an older release; ask again shortly"
             )));
         }
         let lives = self.longer_retained() / self.options.log_file_bytes;

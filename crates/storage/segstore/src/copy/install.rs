@@ -162,12 +162,9 @@ impl Store {
         let mut known: BTreeSet<String> =
             segment.read().files.iter().map(|file| file.name()).collect();
         // Whoever still reads one of these may have to open it again (S28).
-        let obsolete = work.obsolete_files.iter().filter(|(of, _)| of.id == segment.id);
-        let in_use = obsolete.map(|(_, file)| file).filter(|file| file.is_in_use());
-        let repairs = work.repairs.iter().filter(|repair| repair.segment.id == segment.id);
-        known.extend(
-            in_use.chain(repairs.flat_map(|repair| &repair.patch.file)).map(|file| file.name()),
-        );
+        let in_use = work.obsolete_files.iter().filter(|file| file.is_in_use());
+        let patch = work.repair.iter().flat_map(|patch| &patch.file);
+        known.extend(in_use.chain(patch).map(|file| file.name()));
         known.insert(manifest::NAME.to_owned());
         known.insert(format!("{}{}", manifest::NAME, recipes::ASIDE));
         let names = self.disk.list(&segment.dir)?;
@@ -183,7 +180,7 @@ impl Store {
     pub fn hold(&self, id: SegmentId) -> Result<Hold, StoreError> {
         let segment = self.segment(id)?;
         // What is being flushed is to be done.
-        let _work = self.work();
+        let _work = self.work(id);
         Ok(Hold::on(&segment))
     }
 
@@ -200,13 +197,13 @@ impl Store {
         })?;
         check_claims(&source)?;
         // Held to the end: a merge that began meanwhile would find its files swept away.
-        let mut work = self.work();
+        let mut work = self.work(id);
         self.still_held(&segment)?;
         let (flushed, here) = (source.flushed, segment.read().flushed);
         if flushed < here {
             return Err(StoreError::Outdated { peer: flushed, here });
         }
-        self.abandon_merge(&mut work, id)?;
+        self.abandon_merge(&mut work)?;
         // Obsolete files are removed once more later, which is no error.
         self.sweep_dir(&work, &segment)?;
         let mut seen = BTreeSet::new();
@@ -268,7 +265,7 @@ impl Store {
         self.check()?;
         let Install { segment, targets, files, .. } = install;
         // Held to the end: another segment of its name would give its files the same names.
-        let _work = self.work();
+        let _work = self.work(segment.id);
         if self.still_held(&segment).is_err() {
             return Ok(());
         }
@@ -304,11 +301,11 @@ impl Store {
         let here: BTreeMap<u64, _> = here.map(|file| (file.meta.number, file)).collect();
         let entry = |meta: &FileMeta| Arc::new(here[&numbers[&meta.number]].with_keys_of(meta));
         let files = source.files.iter().map(entry).collect();
-        let mut work = self.work();
+        let mut work = self.work(segment.id);
         // It may have been dropped meanwhile, and its directory be gone: no error of the disk.
         self.still_held(segment)?;
         // One may have begun since the copy did, of files that are no longer the segment's.
-        self.abandon_merge(&mut work, segment.id)?;
+        self.abandon_merge(&mut work)?;
         self.disk.sync_dir(&segment.dir).map_err(|error| self.fatal(&error))?;
         let flushed = source.flushed;
         {
@@ -324,6 +321,7 @@ impl Store {
         self.commit(&mut work, segment, change, Vec::new())?;
         let mut index = segment.write();
         index.lost = None;
+        index.count_files();
         index.find_floor();
         Ok(flushed)
     }

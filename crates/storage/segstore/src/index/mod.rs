@@ -10,3 +10,4 @@ mod segment_index;
 mod table;
 
 pub(crate) use segment_index::{Index, Run};
+pub(crate) use table::Table;

@@ -2,7 +2,7 @@
 //! where the log holds each batch; which page files hold the rest.
 //!
 //! Invariants: every part at or below `flushed` is in `files`; versions at or below `flushed` may
-//! linger and are ignored. While a flush is under way its versions stand still in `frozen`, which a
+//! linger and are ignored. While a flush waits or is under way, its versions stand still in `frozen`, which a
 //! void cannot reach (S6). One lock holds all of it, so a reader sees one moment.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +41,8 @@ pub(crate) struct Run {
 pub(crate) struct Frozen {
     table: Arc<Table>,
     upto: Lsn,
+    /// Bytes of its parts that are flushed already. The table keeps them until it goes.
+    flushed_bytes: u64,
 }
 
 /// The whole of it.
@@ -56,6 +58,12 @@ pub(crate) struct Index {
     pub(crate) files: Arc<Vec<Arc<PageFile>>>,
     /// What of `files` is still to be downloaded. Every read asks.
     pub(crate) remote_objects: u64,
+    /// Uncompressed bytes that their entries use.
+    pub(crate) file_bytes: u64,
+    /// Counts the changes after which there may be something to merge.
+    pub(crate) files_changes: u64,
+    /// For how many more flushes the base is to have no slices: a peer of an older release wants a copy (S39).
+    pub(crate) whole_files_wanted: u32,
     /// Versions above those in `frozen`, and no others while there are any: a read meets it first.
     table: Table,
     frozen: Option<Frozen>,
@@ -91,7 +99,7 @@ impl Index {
     ) -> Index {
         let mut links = Links::default();
         links.restart(flushed);
-        Index {
+        let mut index = Index {
             told_low_water: state.low_water,
             read_holds: BTreeSet::new(),
             state,
@@ -99,7 +107,10 @@ impl Index {
             state_at: Position::default(),
             flushed,
             horizon,
-            remote_objects: remote_objects(&files),
+            remote_objects: 0,
+            file_bytes: 0,
+            files_changes: 0,
+            whole_files_wanted: 0,
             files: Arc::new(files),
             table: Table::default(),
             frozen: None,
@@ -113,7 +124,17 @@ impl Index {
             lost: None,
             held_back: 0,
             flush_limits: Vec::new(),
-        }
+        };
+        index.count_files();
+        index
+    }
+
+    /// To be called after any change to `files` or to one of them.
+    pub(crate) fn count_files(&mut self) {
+        self.remote_objects = remote_objects(&self.files);
+        self.file_bytes =
+            self.files.iter().fold(0, |sum, file| file.meta.own_bytes().saturating_add(sum));
+        self.files_changes += 1;
     }
 
     fn is_live(&self, epoch: Epoch, start: Lsn) -> bool {
@@ -260,6 +281,7 @@ impl Index {
         let watermark = self.state.watermark;
         if state.full && !self.state.full {
             self.lost = None;
+            self.files_changes += 1;
         }
         self.state = SegmentState { low_water, ..state.clone() };
         self.advance(vdl, state.low_water, watermark);
@@ -310,21 +332,25 @@ impl Index {
         durable.filter(|_| !self.is_replaced()).unwrap_or((self.flushed, 0))
     }
 
-    /// Up to where the next flush goes: where the last one was to go, if a full disk kept it from that.
+    /// Up to where the next flush goes: no further than what is set apart, if anything is.
     pub(crate) fn flush_point(&self) -> Lsn {
         self.flush_point_below(Lsn::MAX)
     }
 
     /// The same for a flush that is to take no part above `limit`.
     pub(crate) fn flush_point_below(&self, limit: Lsn) -> Lsn {
-        let frozen = self.frozen.as_ref().filter(|_| !self.is_replaced());
-        let below = || self.links.prefix(self.flushable().0.min(limit));
-        frozen.map_or_else(|| below().map_or(self.flushed, |(end, _)| end), |frozen| frozen.upto)
+        let limit = self.frozen_upto().into_iter().fold(self.flushable().0.min(limit), Lsn::min);
+        self.links.prefix(limit).map_or(self.flushed, |(end, _)| end)
     }
 
-    /// Whether a part that ends at or below `end` is held without a gap and not flushed.
-    pub(crate) fn has_parts_through(&self, end: Lsn) -> bool {
-        self.links.prefix(end).is_some()
+    /// Up to where parts are set apart for a flush.
+    pub(crate) fn frozen_upto(&self) -> Option<Lsn> {
+        self.frozen.as_ref().map(|frozen| frozen.upto)
+    }
+
+    /// Bytes of the unflushed parts that end at or below `end` and are held without a gap.
+    pub(crate) fn bytes_through(&self, end: Lsn) -> u64 {
+        self.links.prefix(end).map_or(0, |(_, bytes)| bytes)
     }
 
     /// Bytes of parts that wait for what peers have: for parts before them, or for files.
@@ -343,7 +369,10 @@ impl Index {
 
     /// Memory that the unflushed parts take, with their index and the images that reads have kept.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.table.extra_bytes());
+        let frozen = self
+            .frozen
+            .as_ref()
+            .map_or(0, |frozen| frozen.table.extra_bytes() + frozen.flushed_bytes);
         self.links.bytes() + self.table.extra_bytes() + frozen
     }
 
@@ -363,21 +392,26 @@ impl Index {
         }
         let later = self.table.filtered(upto, |_, _| true);
         let table = Arc::new(std::mem::replace(&mut self.table, later));
-        self.frozen = Some(Frozen { table: Arc::clone(&table), upto });
+        self.frozen = Some(Frozen { table: Arc::clone(&table), upto, flushed_bytes: 0 });
         table
     }
 
     /// Puts a new set of files in place that holds everything up to `flushed`.
     pub(crate) fn publish(&mut self, files: Vec<Arc<PageFile>>, flushed: Lsn, horizon: Lsn) {
-        self.remote_objects = remote_objects(&files);
         self.files = Arc::new(files);
+        self.count_files();
         self.horizon = self.horizon.max(horizon);
         if flushed <= self.flushed {
             return;
         }
         self.flushed = flushed;
+        self.whole_files_wanted = self.whole_files_wanted.saturating_sub(1);
+        let before = self.links.bytes();
         self.links.drop_through(flushed);
         self.bytes = self.links.bytes();
+        if let Some(frozen) = &mut self.frozen {
+            frozen.flushed_bytes += before.saturating_sub(self.bytes);
+        }
         self.deletes.retain(|delete| delete.span.end > flushed);
         self.frozen.take_if(|frozen| frozen.upto <= flushed);
     }
@@ -445,7 +479,8 @@ impl Index {
 
     /// Goes on without its files, as if it had never had any.
     pub(crate) fn begin_again(&mut self) {
-        (self.files, self.remote_objects) = Default::default();
+        self.files = Arc::default();
+        self.count_files();
         (self.flushed, self.horizon) = (Lsn::ZERO, Lsn::ZERO);
         self.links.restart(Lsn::ZERO);
     }
@@ -471,126 +506,4 @@ impl Index {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use types::{EngineError, EpochStart, GroupId, MembershipEpoch, SegmentId, Timeline, VolumeId};
-    use wire::{Batch, Change, Part, PartMeta};
-
-    use super::*;
-
-    /// A page is the list of what was applied to it.
-    struct List;
-
-    impl Engine for List {
-        fn apply(
-            &self,
-            _: &PageKey,
-            page: &mut Vec<u8>,
-            _: Span,
-            body: &[u8],
-        ) -> Result<(), EngineError> {
-            page.extend_from_slice(body);
-            Ok(())
-        }
-
-        fn replaces(&self, _: &PageKey, _: &[u8]) -> bool {
-            false
-        }
-
-        fn describe(&self, key: &PageKey) -> String {
-            key.to_string()
-        }
-    }
-
-    const KEY: PageKey = PageKey::MIN;
-
-    fn empty() -> Index {
-        let first = EpochStart { epoch: Epoch(1), begins: Lsn::ZERO, timeline: Timeline(1) };
-        let history = History::new(vec![first]).expect("ordered");
-        let state = SegmentState { history, full: true, ..SegmentState::default() };
-        Index::new(state, Lsn::ZERO, Lsn::ZERO, Vec::new())
-    }
-
-    /// Part `number` of ten bytes of log, durable, which adds its number to the page.
-    fn add(index: &mut Index, number: u64) {
-        let span = Span { start: Lsn(number * 10), end: Lsn(number * 10 + 10) };
-        let meta = PartMeta { span, prev: Lsn::ZERO, shared: Default::default() };
-        let body = Bytes::from(vec![number as u8]);
-        let part = Part { meta, changes: vec![Change::Apply(KEY)], body };
-        let header = BatchHeader {
-            segment: SegmentId { volume: VolumeId(1), group: GroupId(0) },
-            epoch: Epoch(1),
-            membership: MembershipEpoch(1),
-            base: span.start,
-            last: span.end,
-            vdl: span,
-            low_water: Lsn::ZERO,
-            watermark: 0,
-        };
-        let location = Location { life: 1, offset: number * 100, length: 100 };
-        index.insert(&PackedBatch::from(&Batch { header, parts: vec![part] }), location);
-    }
-
-    fn page(index: &Index, read_point: u64) -> (Lsn, Bytes) {
-        let found = index.collect(&List, &KEY, Lsn(read_point));
-        found.build(&List, &KEY).expect("applies").expect("is there")
-    }
-
-    #[test]
-    fn an_image_kept_while_its_version_is_flushed_hides_no_later_part() {
-        let mut index = empty();
-        (0..4).for_each(|number| add(&mut index, number));
-        // A reader has built the page and comes back late: two parts more, and a flush under way.
-        let (version, image) = page(&index, 40);
-        (4..6).for_each(|number| add(&mut index, number));
-        assert_eq!(index.flush_point(), Lsn(60));
-        index.freeze(Lsn(60));
-        index.keep_image(&KEY, version, image);
-        add(&mut index, 6);
-        for read_point in [40, 50, 60, 70] {
-            let expected: Vec<u8> = (0..read_point as u8 / 10).collect();
-            assert_eq!(page(&index, read_point), (Lsn(read_point), Bytes::from(expected)));
-        }
-        // Of what came after the flush began, images are kept as ever.
-        let (version, image) = page(&index, 70);
-        index.keep_image(&KEY, version, image);
-        assert_eq!(index.collect(&List, &KEY, Lsn(70)).part_count(), 0);
-    }
-
-    /// A copy that is filled from peers while its writer goes on has ever more parts above the gap: where each
-    /// part below them moves the rest, this test would not end, and the node answered nobody for minutes.
-    #[test]
-    fn a_gap_below_many_parts_is_filled_without_moving_them_each_time() {
-        let mut index = empty();
-        const PARTS: u64 = 300_000;
-        for number in 1..PARTS {
-            add(&mut index, PARTS + number);
-            add(&mut index, number);
-        }
-        assert_eq!(index.flush_point(), Lsn::ZERO, "the first part is missing");
-        add(&mut index, 0);
-        assert_eq!(index.flush_point(), Lsn(PARTS * 10));
-        add(&mut index, PARTS);
-        assert_eq!((index.flush_point(), index.links.severed()), (Lsn(PARTS * 20), 0));
-    }
-
-    /// The end was read twice: a flush of what came between wrote a file of a few parts, and kept the whole
-    /// table in memory until then.
-    #[test]
-    fn what_comes_between_the_choice_of_a_flush_and_its_beginning_waits_for_the_next() {
-        let mut index = empty();
-        (0..4).for_each(|number| add(&mut index, number));
-        let upto = index.flush_point();
-        add(&mut index, 4);
-        let table = index.freeze(upto);
-        assert_eq!(
-            table.newest_first(&KEY, Lsn::ZERO, Lsn::MAX).count(),
-            5,
-            "a table is given whole"
-        );
-        index.publish(Vec::new(), upto, Lsn::ZERO);
-        assert!(index.frozen.is_none(), "nothing is left of it");
-        add(&mut index, 5);
-        assert_eq!(index.flush_point(), Lsn(60));
-    }
-}
+mod tests;

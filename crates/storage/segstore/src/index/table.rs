@@ -24,6 +24,8 @@ pub(crate) const SLOT_BYTES: u64 = size_of::<Slot>() as u64;
 const PAGE_BYTES: usize = (size_of::<(PageKey, u32)>() + size_of::<Page>()) * 3 / 2;
 /// Memory that a source takes in the list and with the allocator, about.
 const SOURCE_BYTES: usize = 2 * size_of::<Source>() + 192;
+/// Bytes that a version takes in a page file besides its own, about.
+const ENTRY_BYTES: u32 = 10;
 
 /// A buffer that slots point into: a batch's parts, or an image.
 struct Source {
@@ -83,6 +85,14 @@ struct Page {
     /// The slot before which the last late change was put. The next one goes there as well when a gap
     /// is filled from its beginning, and a hot page's chain is long.
     late: u32,
+}
+
+/// Some versions of a page, in bytes of a page file.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    pub(crate) versions: u32,
+    pub(crate) bytes: u32,
+    pub(crate) largest: u32,
 }
 
 /// Changes by page.
@@ -217,11 +227,22 @@ impl Table {
         self.pages.iter().map(|page| page.key).filter(move |key| range.contains(key))
     }
 
-    /// All keys, ascending.
-    pub(crate) fn sorted_keys(&self) -> Vec<PageKey> {
-        let mut keys: Vec<PageKey> = self.pages.iter().map(|page| page.key).collect();
-        keys.sort_unstable();
-        keys
+    /// The keys that have versions with ends in `(after, upto]`, ascending, and the size of those.
+    pub(crate) fn sizes(&self, after: Lsn, upto: Lsn) -> Vec<(PageKey, Size)> {
+        let mut sizes: Vec<_> = self.pages.iter().map(|page| (page.key, Size::default())).collect();
+        let slots = (0..).map_while(|at| self.slots.get(at));
+        for slot in slots.filter(|slot| after < slot.span.end && slot.span.end <= upto) {
+            let (size, bytes) =
+                (&mut sizes[slot.page as usize].1, slot.length.saturating_add(ENTRY_BYTES));
+            *size = Size {
+                versions: size.versions + 1,
+                bytes: size.bytes.saturating_add(bytes),
+                largest: size.largest.max(bytes),
+            };
+        }
+        sizes.retain(|(_, size)| size.versions > 0);
+        sizes.sort_unstable_by_key(|(key, _)| *key);
+        sizes
     }
 
     /// A table of the versions that end above `after` and are `wanted`. Sources at or below `after` are
@@ -342,7 +363,10 @@ mod tests {
         let later = table.filtered(Lsn(10), |_, _| true);
         assert_eq!(ends(&later, 1, 0, 100), [30, 20]);
         assert_eq!(ends(&later, 3, 0, 100), [0; 0]);
-        assert_eq!(later.sorted_keys(), [key(1), key(2)]);
+        assert_eq!(
+            Vec::from_iter(later.sizes(Lsn::ZERO, Lsn::MAX).iter().map(|(key, _)| *key)),
+            [key(1), key(2)]
+        );
         let by_epoch = table.filtered(Lsn::ZERO, |epoch, _| epoch != Epoch(3));
         assert_eq!(ends(&by_epoch, 1, 0, 100), [30, 10]);
     }

@@ -13,8 +13,8 @@
 //!
 //! Rule S18: what a delta layer has of a key at or below the `high` of the key's base file is in the base
 //! already, or was hidden by what is there. It is skipped: parts applied twice would make a wrong page, and a
-//! deletion would hide what came after it. So base files are replaced one at a time, and a delta layer is
-//! removed when every base file that it has changes for has passed it.
+//! deletion would hide what came after it. So any range of the base can be replaced by itself, by a merge or by a
+//! flush. Where that range begins or ends within a file, what is left of the file stays as a *slice* (S34).
 //!
 //! In a list of files the delta layers come first, newest first; then the base, keys ascending. The first base
 //! file begins at the least key, so that there is one for every key, or none at all.
@@ -25,10 +25,10 @@ use std::sync::Arc;
 
 use types::{Engine, Lsn, PageKey};
 
-use super::cursor::Cursor;
+use super::block::BlockAt;
 use super::file::PageFile;
-use super::meta::FileMeta;
-use super::version::Found;
+use super::meta::{FileMeta, Slice};
+use super::version::{Found, RangeDelete};
 use crate::error::{StoreError, not_downloaded};
 
 /// A segment's files, or those below some of them.
@@ -48,11 +48,15 @@ impl<'a> Layers<'a> {
         self.delta_layers.is_empty() && self.base.is_empty()
     }
 
-    /// The base file that a key belongs to.
+    /// The position of the base entry that a key belongs to.
+    pub(crate) fn position(&self, key: &PageKey) -> Option<usize> {
+        self.base
+            .partition_point(|file| file.meta.from.is_some_and(|from| from <= *key))
+            .checked_sub(1)
+    }
+
     fn under(&self, key: &PageKey) -> Option<&'a Arc<PageFile>> {
-        let after =
-            self.base.partition_point(|file| file.meta.from.is_some_and(|from| from <= *key));
-        after.checked_sub(1).and_then(|at| self.base.get(at))
+        self.position(key).map(|at| &self.base[at])
     }
 
     /// Up to where the key's base has everything.
@@ -65,16 +69,18 @@ impl<'a> Layers<'a> {
         self.base.iter().map(|file| file.meta.high).min().unwrap_or(Lsn::ZERO)
     }
 
-    /// The base files that have yet to take in changes of this delta layer, the one furthest behind first.
-    pub(crate) fn behind(self, delta_layer: &Arc<PageFile>) -> impl Iterator<Item = usize> {
-        let mut behind: Vec<usize> = (0..self.base.len()).collect();
-        behind.retain(|at| self.base[*at].meta.high < delta_layer.meta.high);
-        behind.sort_by_key(|at| self.base[*at].meta.high);
-        let from = move |at: usize| self.base.get(at).and_then(|file| file.meta.from);
-        // What cannot be read may hold anything.
-        let changed =
-            move |at: &usize| changes(delta_layer, from(*at), from(at + 1)).unwrap_or(true);
-        behind.into_iter().filter(changed)
+    /// The position of the first base entry that has yet to take this deletion in.
+    pub(crate) fn first_without(&self, delete: &RangeDelete) -> Option<usize> {
+        self.base_in_range(&delete.from, &delete.to)
+            .find(|at| self.base[*at].meta.high < delete.span.end)
+    }
+
+    /// Whether a delta layer on top of these has to keep this deletion.
+    pub(crate) fn needs(&self, delete: &RangeDelete, low_water: Lsn) -> bool {
+        if self.base.is_empty() {
+            return !self.delta_layers.is_empty() || delete.span.end > low_water;
+        }
+        self.first_without(delete).is_some()
     }
 
     /// Adds to `found` what the files know of a page at or below the read point, newest first, until
@@ -118,16 +124,37 @@ impl<'a> Layers<'a> {
     }
 }
 
-/// Whether a file has a version or a deletion from the first key up to the second, or to the end.
-fn changes(
-    file: &Arc<PageFile>,
-    from: Option<PageKey>,
+/// Makes entries begin at `from` and at `until`, and returns the positions of those in between. An entry that is cut
+/// becomes two slices of its file.
+pub(crate) fn cut_out(
+    base: &mut Vec<Arc<PageFile>>,
+    from: PageKey,
     until: Option<PageKey>,
-) -> Result<bool, StoreError> {
-    let from = from.unwrap_or(PageKey::MIN);
-    let is_before_end = |key: PageKey| until.is_none_or(|until| key < until);
-    let deletes = file.loaded()?.deletes.iter().any(|d| from < d.to && is_before_end(d.from));
-    Ok(deletes || Cursor::new(Arc::clone(file), &from)?.peek()?.is_some_and(is_before_end))
+) -> Result<Range<usize>, StoreError> {
+    let start = cut_at(base, from)?;
+    Ok(start..until.map_or(Ok(base.len()), |until| cut_at(base, until))?)
+}
+
+fn cut_at(base: &mut Vec<Arc<PageFile>>, key: PageKey) -> Result<usize, StoreError> {
+    let Some(at) = Layers::of(base).position(&key) else { return Ok(0) };
+    let entry = Arc::clone(&base[at]);
+    if entry.meta.from == Some(key) {
+        return Ok(at);
+    }
+    let loaded = entry.loaded()?;
+    let blocks = entry.own_blocks(&loaded);
+    let (before, after) = blocks.split_at(blocks.partition_point(|block| block.first < key));
+    let slice = |from, until, blocks: &[BlockAt]| {
+        let slice =
+            Some(Slice { until, bytes: blocks.iter().map(|block| u64::from(block.plain)).sum() });
+        Arc::new(entry.with_keys_of(&FileMeta { from, slice, ..entry.meta }))
+    };
+    let next = base.get(at + 1).and_then(|next| next.meta.from);
+    base.splice(
+        at..=at,
+        [slice(entry.meta.from, Some(key), before), slice(Some(key), next, after)],
+    );
+    Ok(at + 1)
 }
 
 /// Whether what is said of files fits together: delta layers that follow each other, a base that begins at the

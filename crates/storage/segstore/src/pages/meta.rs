@@ -49,6 +49,11 @@ impl FileMeta {
         Binding { segment: self.origin, birth: self.birth }
     }
 
+    /// Uncompressed bytes that this entry uses of its file.
+    pub(crate) fn own_bytes(&self) -> u64 {
+        self.slice.map_or(self.bytes, |slice| slice.bytes)
+    }
+
     /// Those of `keys` that may be read from the file.
     pub(crate) fn clip(&self, keys: &Range<PageKey>) -> Range<PageKey> {
         let Some((from, slice)) = self.from.zip(self.slice) else { return keys.clone() };

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use types::{Epoch, Lsn, PageKey, SegmentId, Span};
 
 use crate::background::backlog::pile;
-use crate::compaction::patch::{Patch, PendingRepair, Places, find_damage};
+use crate::compaction::patch::{Patch, Places, find_damage};
 use crate::error::{StoreError, not_downloaded};
 use crate::pages::PageWriter;
 use crate::pages::stub::is_downloading;
@@ -118,9 +118,9 @@ impl Store {
     }
 
     pub(crate) fn plan_repair(&self, id: SegmentId) -> Result<Option<Mend>, StoreError> {
-        let mut work = self.work();
+        let mut work = self.work(id);
         let segment = self.segment(id)?;
-        if work.is_repairing(id) {
+        if work.is_repairing() {
             return Ok(None);
         }
         let to_repair = {
@@ -135,11 +135,11 @@ impl Store {
         if !to_repair {
             return Ok(None);
         }
-        self.abandon_merge(&mut work, id)?;
+        self.abandon_merge(&mut work)?;
         // So that the read point is no older than what peers still answer for. A damaged segment is not
         // merged: attempt after attempt would only leave files.
         if pile(&segment) == 0.0 {
-            self.flush(&mut work, &segment)?;
+            self.flush(&mut work, &segment, Lsn::MAX)?;
         }
         let (files, read_point) = {
             let index = segment.read();
@@ -157,7 +157,7 @@ impl Store {
             let from = range.start;
             return Err(StoreError::Invalid(format!("pages starting at {from} were not received")));
         }
-        let mut work = self.work();
+        let mut work = self.work(segment.id);
         let file = match writer {
             // Of a segment that was dropped meanwhile, even the directory may be gone.
             Some(writer) if self.still_held(&segment).is_ok() => {
@@ -166,13 +166,13 @@ impl Store {
             _ => return Ok(()),
         };
         let patch = Patch { places, holes, read_point, file };
-        work.repairs.push_back(PendingRepair { segment, patch });
+        work.repair.replace(patch).into_iter().for_each(|earlier| work.discard(earlier));
         Ok(())
     }
 
     pub(crate) fn drop_repair(&self, mend: Mend) -> Result<(), StoreError> {
         // Held to the end: another segment of its name would give its files the same names.
-        let _work = self.work();
+        let _work = self.work(mend.segment.id);
         match mend.writer {
             Some(writer) if self.still_held(&mend.segment).is_ok() => {
                 writer.abandon().map_err(|error| self.fatal(&error))

@@ -251,7 +251,7 @@ impl Store {
                 _ => {}
             }
         }
-        let _work = self.work();
+        let _work = self.work(segment.id);
         if self.still_held(segment).is_err() {
             return Ok(false); // dropped meanwhile
         }

@@ -59,7 +59,7 @@ impl Store {
     ) -> Result<Option<Suspect>, StoreError> {
         let segment = self.segment(id)?;
         // Above it a part may be missing or void, and a good page would fail.
-        let read_point = segment.read().flush_point();
+        let read_point = segment.read().flushable().0;
         if read_point < before.version || before.looked_at == Some(read_point) {
             return Ok(Some(before.clone()));
         }

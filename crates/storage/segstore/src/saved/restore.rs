@@ -40,7 +40,7 @@ impl Store {
                 spec.segment
             )));
         }
-        let mut work = self.work();
+        let mut work = self.work(spec.segment);
         let segment = self.blank(spec)?;
         let volumes: BTreeSet<VolumeId> =
             saved.files.iter().map(|(file, _)| file.origin.volume).collect();

@@ -123,19 +123,24 @@ impl Store {
         if !self.may_save(id, &segment.read(), end)? {
             return Ok(None);
         }
-        if segment.read().has_parts_through(end) {
-            let mut work = self.work();
+        if segment.read().bytes_through(end) > 0 {
+            let mut work = self.work(id);
             self.still_held(&segment)?;
-            while segment.read().has_parts_through(end) {
-                let limit = segment.read().state.low_water.max(end);
-                if !self.flush_through(&mut work, &segment, limit)? {
-                    return Ok(None);
+            let (mark, settled) = {
+                let index = segment.read();
+                (index.state.low_water, index.bytes_through(index.state.low_water))
+            };
+            // What is settled goes by itself if it is much, so that it is folded and may enter the base.
+            let first = (settled >= self.options.base_bytes_min).then_some(mark);
+            for limit in first.into_iter().chain([mark.max(end)]) {
+                if segment.read().bytes_through(end) > 0 {
+                    self.flush(&mut work, &segment, limit)?;
                 }
             }
         }
         let index = segment.read();
         let (files, flushed, horizon) = (Arc::clone(&index.files), index.flushed, index.horizon);
-        let is_ready = self.may_save(id, &index, end)? && !index.has_parts_through(end);
+        let is_ready = self.may_save(id, &index, end)? && index.bytes_through(end) == 0;
         drop(index);
         Ok(is_ready.then(|| Save::new(&files, flushed, horizon.min(flushed))))
     }
@@ -145,7 +150,7 @@ impl Store {
             return Err(StoreError::Damaged { what: format!("segment {id}"), why });
         }
         let is_limited = index.flush_limits.iter().any(|limit| *limit < end);
-        let is_held = index.is_replaced() || (is_limited && index.has_parts_through(end));
+        let is_held = index.is_replaced() || (is_limited && index.bytes_through(end) > 0);
         let is_plain =
             self.keys.encrypts() && index.files.iter().any(|file| file.meta.key.is_none());
         Ok(index.state.vdl.end >= end && !(is_held || is_plain || is_downloading(&index.files)))

@@ -92,18 +92,18 @@ impl Store {
         point: ClonePoint,
     ) -> Result<Option<Seeded>, StoreError> {
         let (parent, end) = (&source.segment, point.at.end);
-        let mut work = self.work();
+        let mut parent_work = self.work(parent.id);
         self.still_held(parent)?;
         let refusal = |why: String| {
             Err(StoreError::Invalid(format!("cannot clone segment {}: {why}", parent.id)))
         };
-        if source.limit != end || parent.id.group != spec.group() {
+        if source.limit != end || parent.id == spec.segment || parent.id.group != spec.group() {
             return refusal("the request is inconsistent".to_owned());
         }
         // A quiet group may never have heard of this durable point.
         parent.write().advance_under(point.epoch, point.at, Lsn::ZERO, point.watermark);
         self.throttle.set_urgent(true);
-        self.flush(&mut work, parent)?;
+        self.flush(&mut parent_work, parent, Lsn::MAX)?;
         let (files, flushed, horizon) = {
             let index = parent.read();
             if let Some(why) = index.damage() {
@@ -121,6 +121,8 @@ impl Store {
             }
             (Arc::clone(&index.files), index.flushed, index.horizon)
         };
+        // Waiting here could meet a request the other way round.
+        let Some(mut work) = self.work_locks.try_lock(spec.segment) else { return Ok(None) };
         let segment = self.blank(spec)?;
         let files = self.link_files(parent, &files, &segment)?;
         let change = NewFiles { files, flushed, horizon };
@@ -137,7 +139,7 @@ impl Store {
         at: Span,
         watermark: u64,
     ) -> Result<Seeded, StoreError> {
-        let mut work = self.work();
+        let mut work = self.work(spec.segment);
         let segment = self.blank(spec)?;
         let change = NewFiles { files: Vec::new(), flushed: Lsn::ZERO, horizon: Lsn::ZERO };
         self.complete(&mut work, &segment, change, at, watermark)
@@ -160,7 +162,7 @@ impl Store {
             let id = spec.segment;
             return Err(StoreError::Invalid(format!("the image of segment {id} is out of order")));
         }
-        let mut work = self.work();
+        let mut work = self.work(spec.segment);
         let segment = self.blank(spec)?;
         let files = Vec::from_iter(self.write_stub(&segment, objects)?);
         let change = NewFiles { files, flushed: IMAGE_RECORD.end, horizon: Lsn::ZERO };

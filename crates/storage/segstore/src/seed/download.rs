@@ -119,8 +119,7 @@ impl Store {
     /// The segments that have objects to download. Frees what the cache has of all others.
     #[must_use]
     pub fn downloading(&self) -> Vec<SegmentId> {
-        let ids = self.all_segments().into_iter().map(|segment| segment.id);
-        let ids: Vec<SegmentId> = ids.filter(|id| self.remote_objects(*id) > 0).collect();
+        let ids = Vec::from_iter(self.ledger().downloading.iter().copied());
         lock(&self.images.0).retain(|cached| ids.contains(&cached.segment));
         ids
     }
@@ -206,7 +205,7 @@ impl Store {
         pages: &[(PageKey, Bytes)],
         remaining: &[(PageKey, Bytes)],
     ) -> Result<bool, StoreError> {
-        let mut work = self.work();
+        let mut work = self.work(segment.id);
         self.still_held(segment)?;
         let (mut files, flushed) = {
             let index = segment.read();
@@ -222,7 +221,7 @@ impl Store {
         match self.write_stub(segment, remaining) {
             Ok(stub) => new.extend(stub),
             Err(error) => {
-                work.obsolete_files.extend(new.into_iter().map(|file| (Arc::clone(segment), file)));
+                work.remove_later(&new);
                 return Err(error);
             }
         }

@@ -14,7 +14,6 @@ use crate::pages::bad::after;
 use crate::pages::file::Loaded;
 use crate::pages::medium::received;
 use crate::pages::remote::{REQUEST_BYTES_MAX, Remote};
-use crate::pages::stub::remote_objects;
 use crate::pages::{Layers, PageFile};
 use crate::parallel;
 use crate::segment::Segment;
@@ -162,13 +161,12 @@ impl Store {
             file.read_checked(offset, BASE_AHEAD)?;
         }
         self.sparse_file(segment, file)?.sync().map_err(|error| self.fatal(&error))?;
-        let _work = self.work();
+        let _work = self.work(segment.id);
         self.still_held(segment)?;
         self.disk.sync_dir(&segment.dir).map_err(|error| self.fatal(&error))?;
         self.save(segment, None, |manifest| drop(manifest.addresses.remove(&file.meta.number)))?;
         remote.set_local();
-        let mut index = segment.write();
-        index.remote_objects = remote_objects(&index.files);
+        segment.write().count_files();
         Ok(())
     }
 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use env::{Disk, DiskError};
 use types::{Lsn, SegmentId};
 
+use super::changes::Changed;
 use super::manifest::Manifest;
 use crate::index::Index;
 use crate::pages::file::distinct;
@@ -21,6 +23,9 @@ pub(crate) struct Segment {
     manifest: Mutex<Manifest>,
     /// False once the segment is dropped.
     has_directory: Mutex<bool>,
+    changed: Arc<Changed>,
+    /// Whether `changed` has it.
+    is_listed: AtomicBool,
 }
 
 /// A new set of files for a segment.
@@ -46,9 +51,23 @@ pub(crate) fn from_dir_name(name: &str) -> Option<SegmentId> {
 }
 
 impl Segment {
-    pub(crate) fn new(id: SegmentId, dir: PathBuf, index: Index, manifest: Manifest) -> Segment {
+    pub(crate) fn new(
+        id: SegmentId,
+        dir: PathBuf,
+        index: Index,
+        manifest: Manifest,
+        changed: Arc<Changed>,
+    ) -> Segment {
         let (index, manifest) = (RwLock::new(index), Mutex::new(manifest));
-        Segment { id, dir, index, manifest, has_directory: Mutex::new(true) }
+        Segment {
+            id,
+            dir,
+            index,
+            manifest,
+            has_directory: Mutex::new(true),
+            changed,
+            is_listed: AtomicBool::new(false),
+        }
     }
 
     /// Keeps the directory from being removed, unless the segment is dropped already. Set to false to drop it.
@@ -61,7 +80,22 @@ impl Segment {
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Index> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        let index = self.index.write().unwrap_or_else(PoisonError::into_inner);
+        self.note_change();
+        index
+    }
+
+    /// Has the store look at it again.
+    pub(crate) fn note_change(&self) {
+        if !self.is_listed.swap(true, Ordering::SeqCst) {
+            self.changed.push(self.id);
+        }
+    }
+
+    /// [`Segment::read`] for the reader that has taken it from the list. Any change that this misses lists it again.
+    pub(crate) fn read_changes(&self) -> RwLockReadGuard<'_, Index> {
+        self.is_listed.store(false, Ordering::SeqCst);
+        self.read()
     }
 
     pub(crate) fn manifest(&self) -> MutexGuard<'_, Manifest> {

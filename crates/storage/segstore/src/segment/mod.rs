@@ -1,7 +1,8 @@
 //! One segment, on disk and in memory.
 //!
-//! Reading order: [`manifest`] (its page files), [`inventory`] (its record in the log), [`handle`].
+//! Reading order: [`manifest`] (its page files), [`inventory`] (its record in the log), [`changes`], [`handle`].
 
+pub(crate) mod changes;
 pub(crate) mod handle;
 pub(crate) mod inventory;
 pub(crate) mod manifest;

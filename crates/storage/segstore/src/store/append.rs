@@ -38,6 +38,7 @@ impl Store {
         let (locations, bytes) = log.append(&raw).map_err(|error| self.log_failed(error))?;
         // Indexed in the log's order, before another append may pass.
         for ((segment, (_, entry)), location) in segments.iter().zip(entries).zip(locations) {
+            self.appended.note(location.life, segment.id);
             let mut index = segment.write();
             index.applied = location.position();
             match entry {

@@ -8,7 +8,6 @@ use crate::compaction::Work;
 use crate::error::StoreError;
 use crate::log::Entry;
 use crate::pages::PageFile;
-use crate::pages::file::distinct;
 use crate::segment::inventory::InventoryRecord;
 use crate::segment::{Manifest, NewFiles, Segment};
 use crate::sync::lock;
@@ -55,15 +54,9 @@ impl Store {
         change: NewFiles,
         new: Vec<Arc<PageFile>>,
     ) -> Result<(), StoreError> {
-        let gone = match self.save(segment, Some(change), |_| {}) {
-            Ok(gone) => gone,
-            Err(error) => {
-                let new = distinct(&new).map(|file| (Arc::clone(segment), Arc::clone(file)));
-                work.obsolete_files.extend(new);
-                return Err(error);
-            }
-        };
-        work.obsolete_files.extend(gone.into_iter().map(|file| (Arc::clone(segment), file)));
+        let gone =
+            self.save(segment, Some(change), |_| {}).inspect_err(|_| work.remove_later(&new))?;
+        work.remove_later(&gone);
         Ok(())
     }
 }

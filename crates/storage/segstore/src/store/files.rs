@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use env::DiskError;
-use types::{Lsn, SegmentId};
+use types::Lsn;
 
 use super::state::Store;
 use crate::compaction::Work;
@@ -48,19 +48,16 @@ impl Store {
     }
 
     pub(crate) fn abandon(&self, work: &mut Work, job: MergeJob) -> Result<(), StoreError> {
-        let segment = Arc::clone(&job.segment);
+        self.ledger().merging.push(job.segment.id);
         let (files, patch) = job.abandon().map_err(|error| self.fatal(&error))?;
-        work.obsolete_files.extend(files.into_iter().map(|file| (Arc::clone(&segment), file)));
-        patch.into_iter().for_each(|patch| work.discard(&segment, patch));
+        work.remove_later(&files);
+        patch.into_iter().for_each(|patch| work.discard(patch));
         Ok(())
     }
 
-    /// Ends the merge that is under way if it is this segment's: its files are about to change.
-    pub(crate) fn abandon_merge(&self, work: &mut Work, id: SegmentId) -> Result<(), StoreError> {
-        match work.merge.take_if(|job| job.segment.id == id) {
-            Some(job) => self.abandon(work, job),
-            None => Ok(()),
-        }
+    /// Ends the merge that is under way, if there is one.
+    pub(crate) fn abandon_merge(&self, work: &mut Work) -> Result<(), StoreError> {
+        work.merge.take().map_or(Ok(()), |job| self.abandon(work, *job))
     }
 
     /// Whether there is room for so many bytes of page files that can wait: a copy's, or a repair's.

@@ -70,8 +70,8 @@ impl Store {
     pub fn maintain_keys(&self) -> Result<(), StoreError> {
         let Some(saved) = &self.keys.saved else { return Ok(()) };
         // Under this lock, a segment that is not listed is gone from the disk too.
-        let work = (!self.unused_keys().is_empty()).then(|| self.work());
-        let removes = work.is_some() && !lock(&self.log).owes_notes();
+        let dropping = (!self.unused_keys().is_empty()).then(|| lock(&self.dropping));
+        let removes = dropping.is_some() && !lock(&self.log).owes_notes();
         self.check()?;
         let mut saved = lock(saved);
         let unused = if removes { self.unused_keys() } else { Vec::new() };

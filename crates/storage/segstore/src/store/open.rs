@@ -9,6 +9,7 @@ use encryption::MasterKeys;
 use env::{Disk, recipes};
 use types::Engine;
 
+use super::appended::Appended;
 use super::counters::Counters;
 use super::image_cache::ImageCache;
 use super::recover;
@@ -17,6 +18,7 @@ use super::results::RestoredSegment;
 use super::space::{Claims, Reserve};
 use super::state::Store;
 use super::suspects::Suspects;
+use crate::compaction::work::WorkLocks;
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::keys::Keys;
@@ -116,8 +118,10 @@ impl Store {
             recover::replay_log(&*disk, &log_dir, &seg_dir, (incarnation, &keys), &mut openings)?;
         keys.ensure_all(&openings.keys().map(|id| id.volume).collect::<Vec<_>>())?;
         let (mut segments, mut restored) = (BTreeMap::new(), Vec::new());
+        let changed = Arc::default();
         for (id, opening) in openings {
-            let (segment, told) = opening.finish();
+            let (segment, told) = opening.finish(Arc::clone(&changed));
+            segment.note_change();
             // What has been lost stays so, whatever becomes of the log or the files that told. In a log with a newer
             // life nothing tells of it any more.
             if told.damage.is_some() {
@@ -140,12 +144,17 @@ impl Store {
             keys,
             dir: dir.to_owned(),
             births: AtomicU64::new(log.position().life << 32),
+            appended: Appended::since(log.position().life),
             lives: log.lives(),
             log: Mutex::new(log),
             segments: RwLock::new(segments),
             poison: OnceLock::new(),
-            work: Mutex::default(),
-            next: Mutex::default(),
+            work_locks: WorkLocks::default(),
+            retiring: Mutex::default(),
+            log_files: Mutex::default(),
+            dropping: Mutex::default(),
+            changed,
+            ledger: Mutex::default(),
             counters: Counters::default(),
             throttle: Arc::default(),
             claims: Claims::default(),

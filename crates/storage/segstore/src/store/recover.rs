@@ -19,6 +19,7 @@ use crate::log::sealed;
 use crate::log::{Entry, Kind, Location, Position};
 use crate::pages::PageFile;
 use crate::pages::descriptors::Descriptors;
+use crate::segment::changes::Changed;
 use crate::segment::handle::{dir_name, from_dir_name};
 use crate::segment::inventory::InventoryRecord;
 use crate::segment::manifest;
@@ -401,7 +402,7 @@ impl RecoveringSegment {
     }
 
     /// The segment, and what the node is told of it.
-    pub(crate) fn finish(mut self) -> (Segment, RestoredSegment) {
+    pub(crate) fn finish(mut self, changed: Arc<Changed>) -> (Segment, RestoredSegment) {
         self.index.find_floor();
         if self.damage.is_some() {
             self.index.state.full = false;
@@ -419,6 +420,6 @@ impl RecoveringSegment {
             held: self.held,
             damage: self.damage,
         };
-        (Segment::new(self.id, self.dir, self.index, self.manifest), restored)
+        (Segment::new(self.id, self.dir, self.index, self.manifest, changed), restored)
     }
 }

@@ -64,7 +64,7 @@ impl Store {
 
     /// Bytes that page files may take for what is unflushed, and for one more log file.
     fn flush_reserve(&self) -> u64 {
-        let unflushed: u64 = self.all_segments().iter().map(|segment| segment.read().bytes).sum();
+        let unflushed = self.ledger().unflushed;
         (unflushed + unflushed / 8).saturating_add(self.options.log_file_bytes)
     }
 

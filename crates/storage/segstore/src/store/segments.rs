@@ -8,6 +8,7 @@ use wire::SegmentSpec;
 
 use super::recover::first_manifest;
 use super::state::Store;
+use crate::compaction::Work;
 use crate::entry::SegmentState;
 use crate::error::StoreError;
 use crate::index::Index;
@@ -39,8 +40,12 @@ impl Store {
         self.note(InventoryRecord::of(&manifest).entry())?;
         let mut index = Index::new(state.clone(), Lsn::ZERO, Lsn::ZERO, Vec::new());
         (index.state_at, index.applied) = (origin, origin);
-        let segment = Arc::new(Segment::new(id, dir, index, manifest));
-        self.segments.write().unwrap_or_else(PoisonError::into_inner).insert(id, segment);
+        let segment = Arc::new(Segment::new(id, dir, index, manifest, Arc::clone(&self.changed)));
+        self.segments
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(id, Arc::clone(&segment));
+        segment.note_change();
         Ok(())
     }
 
@@ -51,14 +56,14 @@ impl Store {
     pub fn drop_segment(&self, id: SegmentId) -> Result<(), StoreError> {
         self.check()?;
         let fatal = |error: DiskError| self.fatal(&error);
-        let mut work = self.work();
+        let (mut work, _dropping) = (self.work(id), lock(&self.dropping));
         let removed = self.segments.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
         let Some(segment) = removed else { return Ok(()) };
         segment.directory().into_iter().for_each(|mut has_directory| *has_directory = false);
-        self.abandon_merge(&mut work, id)?;
+        self.changed.push(id);
+        self.abandon_merge(&mut work)?;
         // Another segment of its name will give its files the same names.
-        work.obsolete_files.retain(|(owner, _)| owner.id != id);
-        work.repairs.retain(|repair| repair.segment.id != id);
+        *work = Work::default();
         // The log knows first, then the manifest goes: without it the rest is garbage. (Had the log no
         // room to know, an opening before its next life finds the segment gone, and thus not full.)
         self.note_soon(inventory::dropped(id))?;

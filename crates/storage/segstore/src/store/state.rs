@@ -5,17 +5,19 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use env::{Disk, DiskError, ErrorKind, Operation};
 use types::{Engine, Lsn, PageKey, SegmentId};
 use wire::{SegmentReport, SegmentSpec};
 
+use super::appended::Appended;
 use super::counters::{Counters, KnownDamage};
 use super::image_cache::ImageCache;
 use super::space::{Claims, Reserve};
 use super::suspects::Suspects;
-use crate::compaction::Work;
+use crate::compaction::ledger::Ledger;
+use crate::compaction::work::{WorkGuard, WorkLocks};
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::keys::Keys;
@@ -23,7 +25,7 @@ use crate::log::{Lives, Log, LogError};
 use crate::options::Options;
 use crate::pages::descriptors::Descriptors;
 use crate::segment::Segment;
-use crate::sync::lock;
+use crate::segment::changes::Changed;
 use crate::throttle::Throttle;
 
 /// All segments of one node. Shared between threads.
@@ -39,10 +41,16 @@ pub struct Store {
     pub(crate) lives: Lives,
     pub(super) segments: RwLock<BTreeMap<SegmentId, Arc<Segment>>>,
     pub(super) poison: OnceLock<String>,
-    /// Held by whatever changes a segment's files.
-    pub(super) work: Mutex<Work>,
-    /// Held by whoever is next to get `work`.
-    pub(super) next: Mutex<()>,
+    pub(crate) work_locks: WorkLocks,
+    /// Held while lives of the log are freed. Taken before a segment's `work`.
+    pub(crate) retiring: Mutex<()>,
+    /// Held while spare log files and the reserve file are made or removed.
+    pub(crate) log_files: Mutex<()>,
+    /// Held while a segment is dropped. Taken after its `work`.
+    pub(super) dropping: Mutex<()>,
+    pub(super) changed: Arc<Changed>,
+    pub(super) ledger: Mutex<Ledger>,
+    pub(crate) appended: Appended,
     /// Differs for every page file that this incarnation writes: the life at opening, and a count.
     pub(super) births: AtomicU64,
     pub(crate) counters: Counters,
@@ -91,11 +99,9 @@ impl Store {
         }
     }
 
-    /// The right to change file sets, in turn: who works without a pause would else take it again before those
-    /// who wait.
-    pub(crate) fn work(&self) -> MutexGuard<'_, Work> {
-        let _next = lock(&self.next);
-        lock(&self.work)
+    /// The right to change a segment's files. No thread holds that of two segments, except to seed one from another.
+    pub(crate) fn work(&self, id: SegmentId) -> WorkGuard<'_> {
+        self.work_locks.lock(id)
     }
 
     /// A flush or a merge could not build these pages.

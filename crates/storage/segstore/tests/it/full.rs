@@ -70,6 +70,7 @@ fn a_disk_full_of_log_that_is_flushed_by_now_takes_more() {
         store.advance(SEGMENT, &flushed.report());
         while matches!(store.background(), Ok(true)) {}
         store.append(&[batch_entry(waiting)]).expect("the log has made room");
+        work_off(&store);
         for _ in 0..1000 {
             one_more(&store, &mut model).expect("appends");
             model.settle(Lsn::MAX);
@@ -177,11 +178,11 @@ fn a_flush_that_is_due_on_a_full_disk_takes_the_room_of_the_merge_under_way() {
 fn flush_on_a_full_disk(options: Options, log_room: u64, numbers: impl Iterator<Item = u64>) {
     let disk = MemDisk::new();
     let (store, mut model) = (create(&disk, options), Model::new());
-    let mut write = |number: u64| {
+    let mut write = |number: u64, mark: Lsn| {
         let put = Change::Put(key(number % 90), noise(number, 1000));
         let batch = model.batch(vec![(vec![put], bytes::Bytes::new())]);
         store.append(&[batch_entry(batch)]).expect("appends");
-        model.settle(Lsn::MAX);
+        model.settle(mark);
         store.advance(SEGMENT, &model.report());
     };
     let taken_by_merge = || {
@@ -189,13 +190,16 @@ fn flush_on_a_full_disk(options: Options, log_room: u64, numbers: impl Iterator<
         let files = disk.files().into_iter().filter(|(path, _)| is_page_file(path));
         files.map(|(_, bytes)| bytes).sum::<u64>() - store.stats().file_bytes
     };
-    (0..400).for_each(&mut write);
+    // Above the low-water mark, so that a merge has to follow.
+    (0..399).for_each(|number| write(number, Lsn::ZERO));
+    store.flush_segment(SEGMENT).expect("flushes");
+    write(399, Lsn::MAX);
     while taken_by_merge() < 8 << 10 {
         assert!(store.background().expect("works"), "no merge was long enough");
     }
     let flushes = store.stats().flushes;
     disk.set_capacity(Some(disk.used_bytes() + log_room));
-    numbers.for_each(write);
+    numbers.for_each(|number| write(number, Lsn::MAX));
     disk.set_capacity(Some(disk.used_bytes()));
     for _ in 0..20 {
         store.background().expect("there is room for it");

@@ -24,7 +24,7 @@ fn a_deletion_that_the_base_has_taken_in_hides_nothing_that_came_after_it() {
     let options = Options {
         flush_bytes: 1 << 40,
         flush_total_bytes: 1 << 40,
-        base_bytes_min: 1 << 10,
+        base_bytes_min: 8000,
         log_retain_bytes: 1 << 20,
         ..small()
     };
@@ -35,11 +35,11 @@ fn a_deletion_that_the_base_has_taken_in_hides_nothing_that_came_after_it() {
     let pages = (0..KEYS).map(|number| (put(number, 600), body(number, 9))).collect();
     flush(&store, &mut model, pages);
     let base = store.stats();
-    assert!(base.files > 8, "{base:?}");
+    assert!(base.files == 3, "{base:?}");
 
-    // Frees a few ranges, which alone are merged for that; two of its pages come back at once.
-    // The changes to distant ranges keep the upper, and make it too costly to merge into the base.
-    let gone = vec![Change::Delete { from: key(3), to: key(10) }];
+    // Frees most of the first range, which alone is merged for that; two of its pages come back at once.
+    // The deletion stays in its delta layer for the first page of the second range.
+    let gone = vec![Change::Delete { from: key(3), to: key(16) }];
     let back = [(5, 10), (6, 10), (20, 1), (28, 1), (35, 1)]
         .map(|(number, length)| (put(number, length), body(number, 9)));
     flush(&store, &mut model, [(gone, body(1, 9))].into_iter().chain(back).collect());
@@ -48,7 +48,7 @@ fn a_deletion_that_the_base_has_taken_in_hides_nothing_that_came_after_it() {
 
     // Then uppers are merged, the one with the deletion among them; one page's parts get an image.
     let mut files = Vec::new();
-    for length in [40, 50, 60] {
+    for length in [20, 22, 24] {
         let parts = (0..4).map(|i| (vec![apply(5)], body(i, length)));
         flush(&store, &mut model, parts.collect());
         files.push(store.stats().files);
@@ -129,10 +129,15 @@ fn a_segment_that_grows_at_its_end_does_not_rewrite_the_rest_of_its_base() {
     let before = store.stats();
     flush(&store, &mut model, pages(160..240));
     let after = store.stats();
-    let (written, grown) =
-        (after.merged_bytes - before.merged_bytes, after.file_bytes - before.file_bytes);
+    let (written, grown) = (
+        after.merged_bytes + after.flushed_bytes - before.flushed_bytes,
+        after.file_bytes - before.file_bytes,
+    );
     assert!(written > 0 && written < grown + before.file_bytes / 4, "{before:?} {after:?}");
-    assert_eq!(after.images, 240, "the upper has gone, though most of the base has not passed it");
+    assert!(
+        after.images <= 241 && after.merges < 9,
+        "only the last block is written again: {after:?}"
+    );
     let (store, _) = open(&disk, flushed_by_hand()).expect("opens");
     model.check(&store, 240, &[Lsn::MAX]);
 }

@@ -387,7 +387,8 @@ fn the_index_of_many_small_changes_counts_as_memory() {
 /// Without a turn for merges while something is due to be flushed, each unit of work left one file more.
 #[test]
 fn files_do_not_pile_up_when_there_is_always_something_to_flush() {
-    let store = create(&MemDisk::new(), small());
+    // Too few changes for the base.
+    let store = create(&MemDisk::new(), Options { base_bytes_min: 1 << 20, ..small() });
     let (mut model, mut most) = (Model::new(), 0);
     for _ in 0..600 {
         let parts = (0..8).map(|i| (vec![apply(i % 5)], body(i, 500))).collect();

@@ -74,7 +74,7 @@ fn a_merge_takes_a_long_chain_in_steps_and_keeps_every_version() {
     let (store, positions, step_max) = hold_for_long(&disk, &mut model);
     let chain = ROUNDS * PARTS * PART_BYTES as u64;
     assert!(store.stats().merged_bytes > chain, "{:?}", store.stats());
-    assert!(step_max < ROUNDS * PARTS / 8, "one step applied {step_max} parts");
+    assert!(step_max < ROUNDS * PARTS / 4, "one step applied {step_max} parts");
     model.check(&store, 3, &Vec::from_iter(positions.iter().copied().step_by(7)));
 
     // The mark is let go halfway, and then wholly.

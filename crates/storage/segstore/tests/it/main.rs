@@ -23,3 +23,4 @@ mod seed;
 mod space;
 mod threads;
 mod unbuildable;
+mod written_once;

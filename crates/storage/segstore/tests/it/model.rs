@@ -9,7 +9,7 @@ use wire::{Batch, Change};
 
 use crate::common::*;
 
-const KEYS: u64 = 12;
+const KEYS: u64 = 24;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -23,6 +23,13 @@ enum Op {
     Settle {
         lag: usize,
     },
+    /// Several records for each of some neighbouring pages.
+    Load {
+        from: u64,
+        pages: u64,
+    },
+    /// A peer of an older release asks for a copy.
+    OldPeer,
     Reopen,
     Background {
         units: u8,
@@ -38,10 +45,13 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         8 => (prop::collection::vec(any::<u64>(), 1..12), prop::bool::weighted(0.2), prop::bool::weighted(0.1))
             .prop_map(|(parts, late, twice)| Op::Append { parts, late, twice }),
-        4 => (0usize..30).prop_map(|lag| Op::Settle { lag }),
+        4 => (0..KEYS, 1u64..12).prop_map(|(from, pages)| Op::Load { from, pages }),
+        1 => Just(Op::OldPeer),
+        3 => Just(Op::Settle { lag: 0 }),
+        3 => (0usize..30).prop_map(|lag| Op::Settle { lag }),
         1 => Just(Op::Reopen),
         3 => (1u8..20).prop_map(|units| Op::Background { units }),
-        2 => Just(Op::Flush),
+        3 => Just(Op::Flush),
         1 => Just(Op::Restart),
         3 => (0usize..20).prop_map(|back| Op::Check { back }),
     ]
@@ -91,6 +101,12 @@ impl World {
                     self.store.append(&[batch_entry(batch)]).expect("appends");
                 }
             }
+            Op::Load { from, pages } => {
+                let part = |at: u64| (vec![apply((from + at / 5).min(KEYS))], body(at, 20));
+                let batch = self.model.batch((0..pages * 5).map(part).collect());
+                self.store.append(&[batch_entry(batch)]).expect("appends");
+            }
+            Op::OldPeer => drop(self.store.export_as_v5(SEGMENT)),
             Op::Settle { lag } => {
                 let parts = &self.model.parts;
                 let at = parts.len().saturating_sub(1 + lag);

@@ -154,6 +154,7 @@ fn deleted(disk: &MemDisk) -> Result<World, StoreError> {
 /// an entry too large for the others.
 fn much_log(disk: &MemDisk) -> Result<World, StoreError> {
     let mut world = World::new(disk)?;
+    world.flushed(3)?;
     world.append(1, 5_000)?;
     // Two of these fit into a file: one file holds a part that may go and one that waits.
     for _ in 0..5 {

@@ -28,7 +28,8 @@ struct World {
 impl World {
     fn new(seed: u64, pages: usize) -> World {
         let disk = MemDisk::new();
-        let options = Options { base_bytes_min: 1 << 10, ..small() };
+        // Several blocks, as in a real store: otherwise one page would be a dense range.
+        let options = Options { base_bytes_min: 4 << 10, ..small() };
         let store = create(&disk, options);
         let live = vec![false; pages];
         World { disk, store, model: Model::new(), random: Random(seed), live, peak: (0, 0) }

@@ -42,13 +42,15 @@ fn reads_beside_appends_flushes_and_merges_are_exact() {
             }
             done.store(true, Ordering::SeqCst);
         });
-        scope.spawn(|| {
-            while !done.load(Ordering::SeqCst) {
-                if !store.background().expect("works") {
-                    thread::yield_now();
+        for _ in 0..2 {
+            scope.spawn(|| {
+                while !done.load(Ordering::SeqCst) {
+                    if !store.background().expect("works") {
+                        thread::yield_now();
+                    }
                 }
-            }
-        });
+            });
+        }
         for seed in 0..2 {
             let (store, model, appended, done) = (&store, &model, &appended, &done);
             scope.spawn(move || {
