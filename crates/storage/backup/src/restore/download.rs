@@ -249,7 +249,9 @@ fn restored(engine: Engine, pages: Vec<(PageKey, Bytes)>) -> Vec<(PageKey, Bytes
 
 /// The saves that were read lately, the last one last.
 #[derive(Default)]
-struct OpenSaves(Mutex<Vec<((VolumeId, Id), Arc<SavedPages>)>>);
+struct OpenSaves(Mutex<Vec<OpenSave>>);
+
+type OpenSave = ((VolumeId, Id), Arc<SavedPages>);
 
 impl OpenSaves {
     fn get(

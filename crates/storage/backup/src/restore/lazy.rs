@@ -23,6 +23,7 @@ use super::layered::{Base, Layered};
 use super::objects::Objects;
 use super::plan::Plan;
 use super::replay::replay_log;
+use super::saved::SavedRanges;
 use super::seed::{Nodes, read_first_pages};
 use super::target::{Filler, ask, check_name_is_free, finish};
 use crate::bucket::{Bucket, names};
@@ -61,8 +62,7 @@ enum Held {
         lease: Id,
         layered: Arc<Layered>,
         has_redo: bool,
-        /// The pieces of each save.
-        ranges: BTreeMap<GroupId, (Id, Vec<Range<PageKey>>)>,
+        ranges: SavedRanges,
     },
 }
 

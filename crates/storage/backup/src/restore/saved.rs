@@ -24,6 +24,9 @@ const PIECE_BYTES: u64 = 4 << 20;
 /// A lazy restore looks for the objects of so many groups before it succeeds.
 const CHECKED_GROUPS_MAX: usize = 16;
 
+/// Each group's save, and key ranges that split it into pieces.
+pub(super) type SavedRanges = BTreeMap<GroupId, (Id, Vec<Range<PageKey>>)>;
+
 /// See the module's description.
 #[derive(Debug)]
 pub(super) struct SavedGroups(BTreeMap<u32, SaveRef>);
@@ -77,11 +80,7 @@ impl SavedGroups {
         objects.each(self.0.values().take(CHECKED_GROUPS_MAX).collect(), check).map(drop)
     }
 
-    /// Each group's save, and key ranges that split it into pieces.
-    pub fn ranges(
-        &self,
-        objects: Objects<'_>,
-    ) -> anyhow::Result<BTreeMap<GroupId, (Id, Vec<Range<PageKey>>)>> {
+    pub fn ranges(&self, objects: Objects<'_>) -> anyhow::Result<SavedRanges> {
         let mut all = BTreeMap::new();
         self.visit(objects, |listed, _, ranges| {
             all.insert(GroupId(listed.group), (listed.id, ranges));
