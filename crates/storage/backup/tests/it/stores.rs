@@ -58,7 +58,7 @@ fn append(store: &Store, (segment, base): (SegmentId, Lsn), parts: Vec<Part>, lo
         base,
         last: vdl.end,
         vdl,
-        low_water,
+        low_water: low_water.min(vdl.end),
         watermark: 0,
     };
     store.append(&[(segment, LogEntry::Batch(Batch { header, parts }))]).expect("appended");
@@ -96,7 +96,7 @@ impl Uploader {
         {
             let base = parts[..*fed].last().map_or(Lsn::ZERO, |(part, _)| part.meta.span.end);
             let batch = next.iter().map(|(part, _)| part.clone()).collect();
-            append(store, (segment, base), batch, low_water.min(base));
+            append(store, (segment, base), batch, low_water);
             *fed += next.len();
             while store.background().expect("it works") {}
         }

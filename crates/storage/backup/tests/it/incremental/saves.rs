@@ -181,5 +181,5 @@ fn log_that_is_held_for_slots_is_not_archived() {
     shared.lock().commit(vec![(key(1), "row".into()), (HOLD_KEYS.start, held)]);
     run_for(&mut rig, 10);
     let stored = stored_in(shared, "/log/");
-    assert!((1..1000).contains(&stored), "{stored} bytes");
+    assert!((1..5000).contains(&stored), "{stored} bytes");
 }

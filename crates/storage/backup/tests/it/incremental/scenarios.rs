@@ -233,6 +233,9 @@ fn bad_objects_are_named_and_one_that_stops_saves_brings_a_new_base() {
     after(30, HOUR, |shared, rig| {
         shared.lock().writing = false;
         rig.run_for(seconds(30));
+        // The index then names the newest page of each table.
+        rig.coordinator().request();
+        rig.run_for(seconds(5));
         let mut files = keys_in(shared, "pages");
         let list = files.pop().expect("a save");
         let part = files.into_iter().rfind(|key| !key.ends_with(".save")).expect("a part");

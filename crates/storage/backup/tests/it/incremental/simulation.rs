@@ -131,6 +131,11 @@ impl Checker {
     }
 }
 
+/// The members that have been asked to save group 0.
+fn savers(world: &World) -> BTreeSet<usize> {
+    world.saves.iter().filter(|(_, group)| *group == 0).map(|(member, _)| *member).collect()
+}
+
 fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
     let shared = &Shared(Mutex::new(World::new(seed)));
     let (mut rig, begun) = (Rig::new(shared, RETENTION), shared.lock().now);
@@ -138,6 +143,9 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
         {
             let mut world = shared.lock();
             (world.faulty, world.writing) = (round / 100 % 2 == seed % 2, round % 150 < 130);
+            // Group 0's first uploader stays away until another has taken over.
+            let savers = savers(&world);
+            world.down = savers.first().copied().filter(|_| round >= 100 && savers.len() == 1);
             if world.faulty && world.below(60) == 0 {
                 world.unavailable_until = world.now.plus(Duration::from_secs(4));
                 checker.count("bursts of 503", 1);
@@ -177,13 +185,13 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
             }
         }
     }
+    shared.lock().down = None;
     checker.settle(shared, &mut rig);
     let world = shared.lock();
     let counts = [("gaps", rig.gaps), ("hangs", rig.hangs), ("takeovers", rig.generations - 1)];
     counts.into_iter().for_each(|(what, times)| checker.count(what, times));
     checker.count("generations that began with held log", rig.handovers);
-    let savers = |group| BTreeSet::from_iter(world.saves.iter().filter(|(_, of)| *of == group));
-    checker.count("changes of the uploader", savers(0).len() - 1);
+    checker.count("changes of the uploader", savers(&world).len() - 1);
     checker.count("truncated records", world.truncated);
     checker.count("deleted page files", world.deleted_chunks);
     world.objects.keys().cloned().collect()
