@@ -1,4 +1,4 @@
-//! Pages that are restored from chunks and deltas equal those that the storage nodes served at that position, and a lazy
+//! Pages that are restored from a backup equal those that the storage nodes served at that position, and a lazy
 //! restore succeeds only if the nodes can read its backup.
 
 use std::collections::BTreeMap;
@@ -86,7 +86,10 @@ impl Pages {
             Way::EagerProgram | Way::LazyProgram => self.run_program(cluster, url, way, name)?,
         }
         let restored = Pages::of(cluster, name)?;
-        ensure!(restored.position == self.position, "{way:?} ends at {}", restored.position);
+        // Like a clone, a lazy restore marks the copy with a record of its own, in the next block of log.
+        let last = self.position.plus(if matches!(way, Way::Lazy) { 2 * 8192 } else { 0 });
+        let ends_there = (self.position..=last).contains(&restored.position);
+        ensure!(ends_there, "{way:?} ends at {}", restored.position);
         let extra = restored.pages.keys().filter(|key| !self.pages.contains_key(key));
         let changed = self.pages.iter().filter(|(key, page)| restored.pages.get(key) != Some(page));
         let different: Vec<_> = changed.map(|(key, _)| key).chain(extra).take(10).collect();
@@ -130,7 +133,7 @@ mod full {
     use super::*;
     use crate::backup::{amcheck, assert_refused, serve, wait_for_backup};
 
-    /// Each is enough log for a cut, once the volume is quiet.
+    /// Each is enough log for a save, once the volume is quiet.
     const ROUNDS: [&str; 5] = [
         "create table a as select n, repeat('a', 200) from generate_series(1, 60000) n; create index on a(n)",
         "create table b as select n, md5(n::text) from generate_series(1, 40000) n; update a set n = -n where n % 7 = 0",

@@ -163,6 +163,9 @@ fn a_location_that_goes_away_is_an_alarm_and_loses_nothing() {
         shared.lock().objects = real;
         check_location(shared, VOLUME, generation).expect("it is back");
         rig.run_for(seconds(40));
+        // Members that lag are a problem of their own.
+        shared.lock().writing = false;
+        rig.run_for(seconds(10));
         assert_eq!(rig.coordinator().problem(), None);
         look(shared, |index| {
             assert_eq!(index.intervals().len(), 1);

@@ -410,7 +410,8 @@ impl World {
     }
 
     fn answer(&mut self, member: usize, message: &Message) -> Message {
-        let cuts = [self.below(3) as usize, 1 + self.below(4) as usize];
+        let overlap = self.below(3) as usize * usize::from(self.moving);
+        let cuts = [overlap, 1 + self.below(4) as usize];
         let replica = |segment: &SegmentId| &self.groups[segment.group.0 as usize].1[member];
         match message {
             Message::AskStanding { segment } => {
