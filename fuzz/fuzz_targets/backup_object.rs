@@ -69,7 +69,11 @@ fuzz_target!(|input: &[u8]| {
         }
         if let Ok(save) = Save::decode(content.clone()) {
             assert_eq!(save.encode(), content);
-            assert!(save.files.iter().all(|(_, file)| file.all().take(9).all(|(_, of)| of.end <= file.bytes)));
+            assert!(
+                save.files
+                    .iter()
+                    .all(|(_, file)| file.all().take(9).all(|(_, of)| of.end <= file.bytes))
+            );
         }
         if let Ok(contents) = Contents::decode(content.clone()) {
             assert_eq!(contents.encode(), content);
@@ -83,7 +87,9 @@ fuzz_target!(|input: &[u8]| {
         let visible = manifest.visible(types::Lsn::MAX);
         assert!(visible.is_sorted_by(|(one, _), (next, _)| one.end <= next.start));
     }
-    Saves::at(types::Lsn::MAX, SavePage::decode(content.clone()).unwrap_or_default()).replay();
+    std::hint::black_box(
+        Saves::at(types::Lsn::MAX, SavePage::decode(content.clone()).unwrap_or_default()).replay(),
+    );
     for log in Page::decode(content).unwrap_or_default() {
         assert_eq!(LogRef::parse(&log.entry()), Some(log));
     }

@@ -213,7 +213,7 @@ pub fn messages(volume: VolumeId) -> Result<Vec<(Message, &'static [&'static str
         (Message::Tail { segment, history: epoch, after: at, base: at, parts: vec![] }, NOBODY),
         (Message::Fill { segment, report: report(), batches: vec![] }, NOBODY),
         (Message::Manifest { segment, report: report(), manifest: bytes() }, NOBODY),
-        (Message::Chunk(bytes()), NOBODY),
+        (Message::Chunk(bytes()), &[NODE, OTHER_NODE]),
         (Message::Pages(vec![]), NOBODY),
         (Message::Versions(vec![]), NOBODY),
         (Message::Entries { entries: vec![], next: None }, NOBODY),
