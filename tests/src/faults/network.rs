@@ -238,7 +238,10 @@ impl State {
             };
             // Under the lock, so that the end of the loss finds every stuck connection.
             let lasting = self.loss();
-            call.stuck[at].fetch_or(is_lost && lasting.is_some(), Ordering::SeqCst);
+            let is_stuck = is_lost && lasting.is_some();
+            call.stuck[at].fetch_or(is_stuck, Ordering::SeqCst);
+            // Where all packets are lost, so are TCP's acknowledgements of the other direction, which then stops too.
+            call.stuck[1 - at].fetch_or(is_stuck && loss != Loss::LargeOutgoing, Ordering::SeqCst);
         }
         call.stuck[at].load(Ordering::SeqCst)
     }
