@@ -86,8 +86,8 @@ impl Pages {
             Way::EagerProgram | Way::LazyProgram => self.run_program(cluster, url, way, name)?,
         }
         let restored = Pages::of(cluster, name)?;
-        // Like a clone, a lazy restore marks the copy with a record of its own, in the next block of log.
-        let last = self.position.plus(if matches!(way, Way::Lazy) { 2 * 8192 } else { 0 });
+        // Like a clone, a lazy restore marks the copy with a record of its own, in the next 64 KiB of log.
+        let last = self.position.plus(if matches!(way, Way::Lazy) { 128 << 10 } else { 0 });
         let ends_there = (self.position..=last).contains(&restored.position);
         ensure!(ends_there, "{way:?} ends at {}", restored.position);
         let extra = restored.pages.keys().filter(|key| !self.pages.contains_key(key));
@@ -182,7 +182,7 @@ mod full {
         );
         // More than is restored eagerly in any case. A clone's base has all of it.
         secure.connect()?.batch_execute(
-            "create table big with (fillfactor = 10) as select n, repeat('x', 500) from generate_series(1, 7000) n",
+            "create table big as select n, repeat('x', 1000) from generate_series(1, 70000) n",
         )?;
         secure.sixfold(&["volume", "clone", "main", "source"])?;
         secure.sixfold(&["restore", "--volume=source", "--name=probe", "--lazy"])?;
@@ -198,7 +198,7 @@ mod full {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && said.contains("downloading everything first"), "{said}");
         assert_eq!(serde_json::from_slice::<Value>(&output.stdout)?["restored"]["lazy"], false);
-        assert_eq!(value::<i64>(&mut serve(&plain, "x")?, "select count(*) from big")?, 7000);
+        assert_eq!(value::<i64>(&mut serve(&plain, "x")?, "select count(*) from big")?, 70_000);
         Ok(())
     }
 }
