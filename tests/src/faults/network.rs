@@ -22,7 +22,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A longer piece is large.
 const SMALL_BYTES_MAX: usize = 1400;
 
-/// What a half-alive host loses. Nothing more passes in that direction of the connection.
+/// What a half-alive host loses. The connection then stalls: in both directions, unless only large pieces are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Everything that it sends to others.

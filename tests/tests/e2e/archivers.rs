@@ -142,14 +142,17 @@ fn other_nodes_copy_a_share_of_the_groups() -> Result<()> {
     }
     let mut archived = Archived::up_with(&["--group-size", "2MB"])?;
     archived.client.batch_execute(NOISE)?;
-    let jobs = |archived: &Archived| -> f64 {
-        NODES.iter().map(|node| archived.gauge(node, "sixfold_backup_jobs_total")).sum()
+    let jobs = |archived: &Archived| -> Vec<f64> {
+        NODES.iter().map(|node| archived.gauge(node, "sixfold_backup_jobs_total")).collect()
     };
     let before = jobs(&archived);
     // A clone has all its groups when its base is begun.
     archived.sixfold(&["volume", "clone", "main", "second"])?;
     archived.check_volume("second")?;
-    assert!(jobs(&archived) > before, "{}", archived.cluster.logs());
+    let after = jobs(&archived);
+    let uploaders = before.iter().zip(&after).filter(|(before, after)| after > before).count();
+    // The two volumes' archivers are on two nodes at most.
+    assert!(uploaders > 2, "{before:?} {after:?}\n{}", archived.cluster.logs());
     Ok(())
 }
 
