@@ -22,13 +22,15 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A longer piece is large.
 const SMALL_BYTES_MAX: usize = 1400;
 
-/// What a half-alive host loses. The connection then stalls: in both directions, unless only large pieces are lost.
+/// What a half-alive host loses. The connection then stalls, in both directions if TCP's acknowledgements are lost too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Everything that it sends to others.
     Outgoing,
     /// Everything that others send to it.
     Incoming,
+    /// The same, behind a proxy that goes on acknowledging and forwarding what it sends.
+    IncomingBehindProxy,
     /// The large pieces that it sends to others.
     LargeOutgoing,
 }
@@ -233,7 +235,7 @@ impl State {
             let (from, to) = (inside[at], inside[1 - at]);
             let is_lost = match loss {
                 Loss::Outgoing => from && !to,
-                Loss::Incoming => !from && to,
+                Loss::Incoming | Loss::IncomingBehindProxy => !from && to,
                 Loss::LargeOutgoing => from && !to && length > SMALL_BYTES_MAX,
             };
             // Under the lock, so that the end of the loss finds every stuck connection.
@@ -241,7 +243,10 @@ impl State {
             let is_stuck = is_lost && lasting.is_some();
             call.stuck[at].fetch_or(is_stuck, Ordering::SeqCst);
             // Where all packets are lost, so are TCP's acknowledgements of the other direction, which then stops too.
-            call.stuck[1 - at].fetch_or(is_stuck && loss != Loss::LargeOutgoing, Ordering::SeqCst);
+            call.stuck[1 - at].fetch_or(
+                is_stuck && matches!(loss, Loss::Outgoing | Loss::Incoming),
+                Ordering::SeqCst,
+            );
         }
         call.stuck[at].load(Ordering::SeqCst)
     }

@@ -65,6 +65,10 @@ struct Link {
     dirty: bool,
     /// The socket may hold more than was read: no further event will tell.
     more: bool,
+    /// No connection is made until the node is added again.
+    is_suspended: bool,
+    /// When the first message was queued that has had no message after it from the node.
+    unanswered_since: Option<Instant>,
 }
 
 /// See the module's description.
@@ -124,6 +128,7 @@ impl Links {
     pub fn add(&mut self, node: NodeId, address: &str) {
         let now = Instant::now();
         if let Some(link) = self.index.get(&node).and_then(|at| self.links.get_mut(*at)) {
+            link.is_suspended = false;
             if link.address != address {
                 address.clone_into(&mut link.address);
                 link.retry_at = now;
@@ -143,7 +148,29 @@ impl Links {
             held_until: None,
             dirty: false,
             more: false,
+            is_suspended: false,
+            unanswered_since: None,
         });
+    }
+
+    /// Stops trying to connect to a node until it is added again.
+    pub(crate) fn suspend(&mut self, node: NodeId) {
+        if let Some(link) = self.index.get(&node).and_then(|at| self.links.get_mut(*at)) {
+            link.is_suspended = true;
+        }
+    }
+
+    /// Closes the connections on which nothing has arrived for `limit` since something was sent. TCP does not notice that
+    /// if a proxy acknowledges the bytes. Call it after a turn, so that what has arrived has been read.
+    pub(crate) fn close_silent(&mut self, limit: Duration, into: &mut Vec<LinkEvent>) {
+        for index in 0..self.links.len() {
+            let is_silent =
+                |link: &&Link| link.unanswered_since.is_some_and(|at| at.elapsed() > limit);
+            if let Some(link) = self.links.get(index).filter(is_silent) {
+                let (peer, source) = (link.address.clone(), std::io::ErrorKind::TimedOut.into());
+                self.lost(index, &LinkError::Io { what: "no answer from", peer, source }, into);
+            }
+        }
     }
 
     /// Whether a node's connection is up.
@@ -205,6 +232,7 @@ impl Links {
             Some(connection) if link.up => {
                 act(connection);
                 link.dirty = true;
+                link.unanswered_since.get_or_insert_with(Instant::now);
                 true
             }
             _ => false,
@@ -280,7 +308,7 @@ impl Links {
             if let Some(held) = link.held_until {
                 until = until.min(held);
             }
-            if link.connection.is_none() {
+            if link.connection.is_none() && !link.is_suspended {
                 until = until.min(link.retry_at);
             }
         }
@@ -310,7 +338,7 @@ impl Links {
                 }
                 continue;
             }
-            if link.retry_at > now {
+            if link.retry_at > now || link.is_suspended {
                 continue;
             }
             let attempt = link::resolve(&link.address)
@@ -355,6 +383,9 @@ impl Links {
             link.dirty = true;
             into.push(LinkEvent::Up(link.node));
         }
+        if !self.inbox.is_empty() {
+            link.unanswered_since = None;
+        }
         let node = link.node;
         let mut inbox = std::mem::take(&mut self.inbox);
         into.extend(inbox.drain(..).map(|(request, message)| {
@@ -376,6 +407,7 @@ impl Links {
         }
         let was_up = std::mem::replace(&mut link.up, false);
         link.more = false;
+        link.unanswered_since = None;
         link.held_until = None;
         link.dirty = false;
         link.retry_at = Instant::now() + link.backoff;

@@ -36,6 +36,8 @@ const JUDGE_EVERY: Duration = Duration::from_millis(250);
 /// A node that said nothing for so long is asked, whether or not anything is written; a suspect one
 /// at every look.
 const ASK_AFTER: Duration = Duration::from_millis(250);
+/// While no write quorum answers, a connection that has been silent for so long is closed (rule D332).
+const SILENT_MAX: Duration = Duration::from_secs(10);
 /// Between two steps of the low-water mark.
 const MARK_EVERY: Duration = Duration::from_millis(100);
 /// Between two updates of the metrics and of what heartbeats report.
@@ -376,6 +378,9 @@ impl VolumeLog {
         self.answered = self.answered.max(answered);
         let unanswered = self.silence.lasts(answered);
         self.owner.state().set_unanswered(unanswered);
+        if unanswered {
+            self.links.close_silent(SILENT_MAX, &mut self.events);
+        }
         for (node, _) in &self.nodes {
             if unanswered || quiet.contains(node) || suspects.contains(node) {
                 self.writer.ask(*node);
