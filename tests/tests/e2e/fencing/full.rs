@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tests::checks::old_sessions::{OldSessions, Session};
-use tests::cluster::connect_to;
+use tests::cluster::{connect_to, signal};
 use tests::faults::instance_disk::{give_own_disk, promote_on_own_disk};
+use tests::faults::network::Loss;
 use tests::hosts::is;
 use tests::{Cluster, Network, Options};
 
@@ -62,6 +63,40 @@ fn sessions_end_with_a_half_alive_mariadb_replica() -> Result<()> {
         return Ok(());
     }
     check_readers(&["--engine", "mysql"], connect_to_mariadb_reader)
+}
+
+#[test]
+fn a_writer_that_is_heard_but_hears_nothing_is_replaced() -> Result<()> {
+    let network = Network::new()?;
+    let mut options = Options::with(&["--replicas", "1"]);
+    options.network = Some(network.clone());
+    let cluster = Cluster::up(options)?;
+    ready(&cluster, "replica-1", "replica")?;
+    cluster.connect()?.batch_execute("create table t as select 1 n")?;
+    network.begin_loss(&["writer"], Loss::IncomingBehindProxy);
+    let port = ready(&cluster, "replica-1", "writer")?;
+    connect_to(port)?.batch_execute("update t set n = 2")?;
+    network.end_loss();
+    ready(&cluster, "writer", "replica").map(drop)
+}
+
+#[test]
+fn a_switchover_does_not_wait_for_another_replica_that_is_stuck() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
+    ready(&cluster, "replica-1", "replica")?;
+    let mut stuck = connect_to(ready(&cluster, "replica-2", "replica")?)?;
+    let receiver = "select pid from pg_stat_wal_receiver where status = 'streaming'";
+    let receiver: i32 = eventually(|| Ok(stuck.query_one(receiver, &[])?.get(0)))?;
+    signal(receiver.cast_unsigned(), libc::SIGSTOP);
+    let switched = cluster.sixfold(&["failover", "--target", "replica-1"]);
+    signal(receiver.cast_unsigned(), libc::SIGCONT);
+    switched?;
+    let log = std::fs::read_to_string(cluster.data_dir().join("log/writer.log"))?;
+    ensure!(!log.contains("the shutdown is slow"), "{log}");
+    cluster.connect()?.batch_execute("create table t as select 1 n")?;
+    eventually(|| {
+        Ok(connect_to(ready(&cluster, "replica-2", "replica")?)?.batch_execute("table t")?)
+    })
 }
 
 fn connect_to_mariadb_reader(port: u16) -> Result<harness::Session> {

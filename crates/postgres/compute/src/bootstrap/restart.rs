@@ -167,6 +167,12 @@ impl CleanStop {
     }
 }
 
+/// Whether a server that is stopping has written its last checkpoint.
+pub(crate) fn has_shutdown_checkpoint(pgdata: &Path) -> bool {
+    let control = fs::read(pgdata.join("global/pg_control")).unwrap_or_default();
+    ControlFile::decode_any(&control).is_ok_and(|control| control.state == DbState::ShutDown)
+}
+
 /// The control file of a server that wrote this timeline and shut down cleanly.
 fn stopped(dir: &Path, timeline: Timeline) -> anyhow::Result<ControlFile> {
     let pgdata = dir.join("pgdata");

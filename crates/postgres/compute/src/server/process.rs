@@ -287,12 +287,16 @@ impl Server {
     }
 
     /// Ends its WAL senders. A shutdown waits for each until its client has confirmed everything, which may be never.
-    pub(crate) fn end_wal_senders(&self) {
+    /// With `only_local`, just those of clients on its Unix socket, as the relay for the volume's replicas is.
+    pub(crate) fn end_wal_senders(&self, only_local: bool) {
+        let is_meant = |title: &str| {
+            title.contains(": walsender ") && (!only_local || title.contains("[local]"))
+        };
         let raw = self.processes.postmaster.as_raw_nonzero().get();
         let children = Process::new(raw).and_then(|process| process.task_main_thread()?.children());
         for child in children.unwrap_or_default().into_iter().map(u32::cast_signed) {
             let title = Process::new(child).and_then(|process| process.cmdline());
-            if title.is_ok_and(|title| title.concat().contains(": walsender "))
+            if title.is_ok_and(|title| is_meant(&title.concat()))
                 && let Some(pid) = Pid::from_raw(child)
                 && let Err(error) = kill_process(pid, Signal::TERM)
             {

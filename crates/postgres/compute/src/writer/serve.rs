@@ -28,6 +28,8 @@ const START_GRACE: Duration = Duration::from_secs(5);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long a shutdown waits for replication clients to confirm what they were sent.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(30);
+/// The same for the volume's replicas, from the shutdown checkpoint on. They can read the rest from the volume.
+const REPLICAS_CONFIRM_LIMIT: Duration = Duration::from_secs(2);
 /// How long transactions may go on when another instance is to write.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 /// How long a new writer waits for its parameters to be recorded before it serves.
@@ -123,7 +125,7 @@ impl Serving {
         if !matches!(end, End::Asked) {
             drain(host, &self.server)?;
         }
-        match self.stop() {
+        match self.stop(host) {
             // It may be told to write again, or to follow.
             Err(error) if !matches!(end, End::Asked) && self.threads.check().is_ok() => {
                 tracing::warn!(error = format!("{error:#}"), "stepping down without a clean stop");
@@ -134,15 +136,22 @@ impl Serving {
     }
 
     /// An orderly shutdown: sessions are ended, a checkpoint is written.
-    fn stop(&mut self) -> anyhow::Result<()> {
+    fn stop(&mut self, host: &Host<'_>) -> anyhow::Result<()> {
         tracing::info!("stopping PostgreSQL");
         self.server.stop_fast()?;
         let (begun, mut waits_for_clients) = (Instant::now(), true);
+        let mut checkpointed = None::<Instant>;
         while !self.server.ended_within(LOOK_EVERY) {
             self.threads.check()?;
+            if checkpointed.is_none() && restart::has_shutdown_checkpoint(&host.server.pgdata()) {
+                checkpointed = Some(Instant::now());
+            }
+            if checkpointed.take_if(|at| at.elapsed() > REPLICAS_CONFIRM_LIMIT).is_some() {
+                self.server.end_wal_senders(true);
+            }
             if waits_for_clients && begun.elapsed() > CONFIRM_LIMIT {
                 tracing::warn!("the shutdown is slow; disconnecting replication clients");
-                self.server.end_wal_senders();
+                self.server.end_wal_senders(false);
                 waits_for_clients = false;
             }
             ensure!(
