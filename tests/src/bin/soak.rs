@@ -194,6 +194,8 @@ fn soak(rig: Rig<'_>, limit: Duration, chosen: &[Fault]) -> Result<String> {
     let promises = ledger.stop();
     let groups = cluster.status()?["groups"].as_array().map_or(0, Vec::len);
     if writer(cluster)? != "writer" {
+        // The last fault may have restarted it.
+        cluster.wait_until("the first writer follows", |status| is(status, "writer", "replica"))?;
         cluster.sixfold(&["failover", "--target", "writer"])?;
     }
     let mut client = cluster.connect_when_ready()?;
@@ -390,7 +392,8 @@ fn inflict(
         }
         Fault::LargePackets => return lose(rig, name, Loss::LargeOutgoing),
         Fault::OneWay => {
-            let loss = if moments.below(2) == 0 { Loss::Outgoing } else { Loss::Incoming };
+            let losses = [Loss::Outgoing, Loss::Incoming, Loss::IncomingBehindProxy];
+            let loss = losses[moments.below(3) as usize];
             return lose(rig, name, loss);
         }
         Fault::HungDisk => {
