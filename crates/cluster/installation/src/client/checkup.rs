@@ -34,6 +34,8 @@ pub(crate) struct Checkup {
     pub certificate_errors: Vec<String>,
     /// The CA that database clients trust, if the host has a domain.
     pub client_ca: Option<PublicCa>,
+    /// Whether TCP there never tries smaller packets when large ones are lost.
+    pub lacks_mtu_probing: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +102,8 @@ impl Checkup {
         checkup.add_authority(&paths.etcd_tls(), exists);
         checkup.client_ca =
             Plan::read(&paths.join_file()).ok().and_then(|plan| Some(plan.server_ca?.public()));
+        let probing = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_mtu_probing");
+        checkup.lacks_mtu_probing = probing.is_ok_and(|value| value.trim() == "0");
         checkup.now_ms = now_ms();
         Ok(checkup)
     }

@@ -85,13 +85,35 @@ fn common_facts(client: &Client, addresses: &str) -> Facts {
     }
 }
 
+/// Only a volume whose members were all seeded can be a lazy restore. One with a node down is not asked about.
+fn failed_downloads(survey: &Survey) -> Vec<(String, String, String)> {
+    let is_asked = |volume: &&registry::VolumeInfo| {
+        let mut members = volume.groups.iter().flat_map(|group| &group.members);
+        members.all(|member| {
+            member.since > registry::first_members()
+                && survey.check_up(member.node.as_str()).is_ok()
+        })
+    };
+    let failure = |volume| {
+        let files = admin::volumes::Files::of(volume).ok()?;
+        let node = files
+            .nodes
+            .into_iter()
+            .find(|node| node.remote_objects > 0 && node.problem.is_some())?;
+        Some((files.name, node.name, node.problem?))
+    };
+    survey.status.volumes.iter().filter(is_asked).filter_map(failure).collect()
+}
+
 fn ask_control(client: &Client) -> Result<Control, registry::Error> {
     let begun = Instant::now();
     while client.health()?.is_new_leader && begun.elapsed() < SETTLES_WITHIN {
         std::thread::sleep(POLL_EVERY);
     }
+    let survey = Survey::take(client)?;
     Ok(Control {
-        survey: Survey::take(client)?,
+        failed_downloads: failed_downloads(&survey),
+        survey,
         clusters: client.clusters()?,
         agents: client.hosts()?,
         marks: if is_administrator() { client.host_marks()? } else { Vec::new() },

@@ -57,6 +57,8 @@ pub(crate) struct Control {
     pub backup: BackupState,
     pub globals: Vec<GlobalView>,
     pub replicas: Vec<registry::ReplicaHealth>,
+    /// By volume and node, why a lazy restore's download fails.
+    pub failed_downloads: Vec<(String, String, String)>,
 }
 
 pub(crate) struct Host {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use admin::global::Report;
 use input::size;
-use registry::{ClusterStatus, DbState, NODE_SILENT_MS};
+use registry::{ClusterStatus, DbState, HostStatus, NODE_SILENT_MS};
 
 use super::shared::{need_control, start_remedy};
 use crate::doctor::facts::{Facts, Setup};
@@ -46,6 +46,33 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
                 );
                 findings.problem(Level::Warning, message, format!("if that lasts, {show}"));
             }
+        }
+    }
+    for ClusterStatus { cluster, .. } in &control.clusters {
+        let zones: BTreeSet<&String> =
+            cluster.instances.iter().map(|instance| &instance.zone).collect();
+        let is_elsewhere = |agent: &HostStatus| {
+            agent.seen_ms_ago.is_some_and(|ms| ms < NODE_SILENT_MS)
+                && agent.host.zones.iter().all(|zone| !zones.contains(zone))
+        };
+        if let (Some(zone), 1, 2..) = (zones.first(), zones.len(), cluster.instances.len())
+            && control.agents.iter().any(is_elsewhere)
+        {
+            let name = &cluster.name;
+            findings.problem(
+                Level::Warning,
+                format!("all instances of cluster {name} are in zone {zone}, so no replica would outlast its loss"),
+                format!("run `sixfold cluster add-instance {name}`, which takes another zone, then remove one of the others"),
+            );
+        }
+    }
+    for volume in &survey.status.volumes {
+        if registry::final_name(&volume.name).is_some_and(|name| !registry::is_temporary(name)) {
+            findings.problem(
+                Level::Warning,
+                format!("volume {} is a restore or clone that has not finished", volume.name),
+                format!("if its command has ended, run that again, or free the space with `sixfold volume delete {}`", volume.name),
+            );
         }
     }
     // No agent speaks for an instance that was started by hand.

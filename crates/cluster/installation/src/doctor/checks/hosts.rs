@@ -103,6 +103,13 @@ pub(crate) fn services(facts: &Facts, findings: &mut Findings) {
             }
         }
     }
+    for (host, _) in facts.answers().filter(|(_, answers)| answers.checkup.lacks_mtu_probing) {
+        findings.problem(
+            Level::Warning,
+            format!("{host}: net.ipv4.tcp_mtu_probing is 0, so etcd there can block a failover if large packets are lost"),
+            "run `sysctl net.ipv4.tcp_mtu_probing=1` there, and remove any setting in /etc/sysctl.d that overrides the package's",
+        );
+    }
     if facts.setup == Setup::Development || !facts.hosts.is_empty() {
         findings.otherwise("all services are running");
     } else {

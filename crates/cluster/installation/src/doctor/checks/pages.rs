@@ -1,4 +1,4 @@
-//! The check for pages that storage nodes cannot build.
+//! The check for pages that storage nodes cannot build, or cannot download.
 
 use super::shared::need_control;
 use crate::doctor::facts::Facts;
@@ -22,6 +22,13 @@ pub(crate) fn pages(facts: &Facts, findings: &mut Findings) {
             most.errors.join("; ")
         );
         findings.problem(Level::Failure, message, REMEDY);
+    }
+    for (volume, node, why) in &control.failed_downloads {
+        findings.problem(
+            Level::Failure,
+            format!("volume {volume}: node {node} cannot download its pages from the backup: {why}"),
+            "queries that need those pages wait: bring the bucket or the object back, or restore another moment",
+        );
     }
     findings.otherwise("no storage node has met a page that it cannot build");
 }

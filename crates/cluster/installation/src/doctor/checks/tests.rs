@@ -55,6 +55,7 @@ fn healthy_control() -> Control {
         backup,
         globals: Vec::new(),
         replicas: Vec::new(),
+        failed_downloads: Vec::new(),
     }
 }
 
@@ -140,6 +141,19 @@ fn a_replica_is_named_from_half_of_a_limit_of_its_hold_on() {
 }
 
 #[test]
+fn a_host_without_mtu_probing_and_a_failing_download_are_named() {
+    expect(
+        |facts| host2(facts).checkup.lacks_mtu_probing = true,
+        &[("services", Warning, "host2: net.ipv4")],
+    );
+    let failure = ["main", "a1", "object X is corrupt"].map(str::to_owned).into();
+    expect(
+        |facts| control(facts).failed_downloads.push(failure),
+        &[("pages", Failure, "object X")],
+    );
+}
+
+#[test]
 fn a_crash_loop_is_a_failure_and_costs_a_copy() {
     let change = |facts: &mut Facts| {
         let node = &mut control(facts).survey.health.nodes[0];
@@ -165,7 +179,7 @@ fn nodes_that_do_not_answer_count_as_down_whatever_the_control_plane_believes() 
 }
 
 #[test]
-fn an_unfinished_volume_lacks_no_quorum() {
+fn an_unfinished_volume_is_named_and_lacks_no_quorum() {
     let change = |facts: &mut Facts| {
         let survey = &mut control(facts).survey;
         let mut clone = survey.status.volumes[0].clone();
@@ -173,7 +187,7 @@ fn an_unfinished_volume_lacks_no_quorum() {
         survey.health.volumes.push(VolumeHealth::new(clone.name.clone(), 0, None));
         survey.status.volumes.push(clone);
     };
-    expect(change, &[]);
+    expect(change, &[("clusters", Warning, "sixfold volume delete copy.cloning")]);
 }
 
 #[test]
