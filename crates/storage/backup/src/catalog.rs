@@ -37,6 +37,20 @@ pub fn newest_index(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<Opt
     Ok(Objects::new(bucket, volume).newest()?.map(Stored::view))
 }
 
+/// A warning if a backup that no archiver is writing ends before some of its log objects, since one is missing (rule B18).
+///
+/// # Errors
+/// As [`newest_index`].
+#[doc(hidden)]
+pub fn early_end(bucket: &dyn Bucket, volume: VolumeId) -> anyhow::Result<Option<String>> {
+    Ok(Objects::new(bucket, volume).hole_in_log()?.map(|key| {
+        format!(
+            "warning: the backup ends before the log object {key}*, which is missing although later ones exist. Its upload \
+             was interrupted, or it has been deleted; in that case bring it back to get the later commits"
+        )
+    }))
+}
+
 /// How many complete sets of pages a volume's backup has. In format 2 they share the chunks that have not changed;
 /// in format 3 a series counts once.
 ///

@@ -175,6 +175,10 @@ impl<'a> Verifier<'a> {
         let mut plan =
             Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut steps(progress))?
                 .with_redo(node::redo());
+        // A running archiver uploads several objects at once.
+        if live_volume(control, bucket, &id.to_string()).is_none() {
+            catalog::early_end(bucket, id)?.inspect(|warning| progress.say(warning));
+        }
         // The checks write a little, also to a volume that was full.
         plan.index.limit_bytes = None;
         let (engine, mut counts) = (engines::of(&plan.index.engine), None::<TableCounts>);

@@ -6,7 +6,7 @@ mod wait;
 use backup::bucket::Store;
 use backup::restore::lazy::{self, NotLazy};
 use backup::restore::target;
-use backup::{Location, Plan, Target};
+use backup::{Location, Plan, Target, catalog};
 use registry::{Client, VolumeInfo};
 
 pub use self::wait::index_for;
@@ -78,6 +78,12 @@ impl Planned {
         let index = index_for(&bucket, control, volume, target, progress)?;
         bucket.check_keys(index.volume)?;
         let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;
+        let is_live =
+            || control.and_then(|control| live_volume(control, &bucket, volume)).is_some();
+        if *target == Target::Latest && !is_live() {
+            catalog::early_end(&bucket, plan.index.volume)?
+                .inspect(|warning| progress.say(warning));
+        }
         bucket.be_patient();
         let settings = engines::of(&plan.index.engine).pages_changed_by_restore();
         Ok(Planned { bucket, plan: plan.with_redo(node::redo()).with_settings(settings) })

@@ -247,6 +247,17 @@ impl<'a> Objects<'a> {
         }
         Ok(())
     }
+
+    /// The beginning of the key of the log object at which [`Objects::newest`] stops, if later ones exist.
+    pub fn hole_in_log(self) -> anyhow::Result<Option<String>> {
+        let Some(Stored::Layers(root)) = self.newest()? else { return Ok(None) };
+        let (folder, Index { generation, next_log, .. }) = (Kind::Log.of(self.volume), root.base);
+        let next = Id { generation, number: next_log }.to_string();
+        let later = self.bucket.list_after(&folder, &next, 1)?;
+        let is_beyond = |log: LogRef| log.generation == generation && log.number() > next_log;
+        let is_stranded = later.iter().filter_map(|entry| LogRef::parse(entry)).any(is_beyond);
+        Ok(is_stranded.then(|| format!("{}/{folder}/{next}", self.bucket)))
+    }
 }
 
 /// Names for the objects of one task. No two tasks of a generation have the same number.

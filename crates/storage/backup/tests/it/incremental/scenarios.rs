@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use backup::archive::archiver::{Archiver, Settings};
 use backup::archive::incremental::{Space, check_location};
-use backup::catalog::{request_snapshot, settled_snapshot};
+use backup::catalog::{early_end, request_snapshot, settled_snapshot};
 use backup::format::root::Root;
 use backup::format::{FormatError, envelope};
 use backup::restore::drill::check_objects;
@@ -228,6 +228,26 @@ fn a_secondary_region_vouches_only_for_the_moments_whose_log_has_arrived() {
         assert!(
             look(shared, |index| index.latest_time() == Some(later) && index.snapshots.len() == 1)
         );
+    });
+}
+
+#[test]
+fn a_missing_log_object_after_the_newest_index_is_named_if_later_ones_exist() {
+    after(30, HOUR, |shared, rig| {
+        let mut indexed = keys_in(shared, "log").len();
+        while keys_in(shared, "log").len() < indexed + 3 {
+            let indexes = keys_in(shared, "index");
+            rig.run_for(seconds(1));
+            if keys_in(shared, "index") != indexes {
+                indexed = keys_in(shared, "log").len();
+            }
+        }
+        assert_eq!(early_end(shared, VOLUME).expect("listed"), None);
+        let missing = keys_in(shared, "log").swap_remove(indexed + 1);
+        shared.lock().objects.remove(&missing);
+        let warning = early_end(shared, VOLUME).expect("listed").expect("a warning");
+        let named = warning.split_once("/log/").and_then(|(_, rest)| rest.split_once('*'));
+        assert!(missing.contains(named.expect("a key").0), "{missing}: {warning}");
     });
 }
 
