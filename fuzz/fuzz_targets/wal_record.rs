@@ -19,6 +19,8 @@ fuzz_target!(|input: &[u8]| {
             assert_eq!(data.len(), piece.range().len());
         }
         let Ok(record) = Record::parse(Span::ZERO, bytes) else { return };
+        let replaces = record.blocks.iter().any(|block| block.will_init || block.image.is_some());
+        assert!(!replaces || Record::may_replace_a_block(&record.bytes));
         let mut page = [0; pgwal::layout::BLOCK_SIZE];
         for image in record.blocks.iter().filter_map(|block| block.image.as_ref()) {
             if image.restore(&mut page).is_err() {

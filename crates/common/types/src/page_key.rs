@@ -1,10 +1,11 @@
 //! The name of a page in a volume: opaque bytes whose order is meaningful to the engine.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 /// A page's name: 20 bytes, compared as bytes. What they mean is the engine's business (rule R7);
 /// the PostgreSQL engine's layout is `pgwal::keys`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PageKey(pub [u8; PageKey::SIZE]);
 
 impl PageKey {
@@ -30,6 +31,25 @@ impl PageKey {
     }
 }
 
+/// The order of the bytes. As two numbers it needs no call of `memcmp`.
+impl Ord for PageKey {
+    #[inline]
+    fn cmp(&self, other: &PageKey) -> Ordering {
+        let numbers = |key: &PageKey| {
+            let [head @ .., a, b, c, d] = key.0;
+            (u128::from_be_bytes(head), u32::from_be_bytes([a, b, c, d]))
+        };
+        numbers(self).cmp(&numbers(other))
+    }
+}
+
+impl PartialOrd for PageKey {
+    #[inline]
+    fn partial_cmp(&self, other: &PageKey) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl fmt::Debug for PageKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -39,5 +59,24 @@ impl fmt::Debug for PageKey {
 impl fmt::Display for PageKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_ordered_as_their_bytes() {
+        let with = |at: usize, byte| {
+            let mut key = PageKey([7; PageKey::SIZE]);
+            key.0[at] = byte;
+            key
+        };
+        let keys: Vec<_> =
+            (0..PageKey::SIZE).flat_map(|at| [with(at, 0), with(at, 0xff)]).collect();
+        for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
+            assert_eq!(one.cmp(other), one.0.cmp(&other.0));
+        }
     }
 }

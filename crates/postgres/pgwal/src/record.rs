@@ -79,6 +79,29 @@ impl Record {
         (kind == (op::rm::XLOG, op::xlog::OVERWRITE_CONTRECORD)).then_some(Lsn(lost))
     }
 
+    /// False if the record with these bytes neither initializes a block nor has an image of one. It reads only the flags
+    /// of the block references, and gives true where it meets anything unusual.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn may_replace_a_block(bytes: &[u8]) -> bool {
+        let (mut at, mut payload) = (layout::SIZE, 0);
+        while at + payload < bytes.len() {
+            match bytes.get(at..) {
+                Some(&[layout::ID_DATA_SHORT | layout::ID_DATA_LONG, ..]) => break,
+                Some(&[0..=layout::BLOCK_ID_MAX, flags, low, high, ..])
+                    if flags & (flag::WILL_INIT | flag::HAS_IMAGE) == 0 =>
+                {
+                    // Those four bytes, perhaps the relation, and the block's number.
+                    at += if flags & flag::SAME_REL == 0 { 20 } else { 8 };
+                    payload += usize::from(u16::from_le_bytes([low, high]));
+                }
+                _ => return true,
+            }
+        }
+        false
+    }
+
     /// The checksum that PostgreSQL stores in a record's header; zero for less than a header.
     /// It covers the padding bytes, so remove a [`Dialect`]'s tag first.
     #[must_use]

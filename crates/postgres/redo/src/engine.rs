@@ -35,8 +35,14 @@ impl Engine for Postgres {
     }
 
     fn replaces(&self, key: &PageKey, body: &[u8]) -> bool {
+        let key = Key::decode(key);
+        // A flush asks this of every record, and nearly all are done with here.
+        if matches!(key, Some(Key::Block(..))) && !pgwal::record::Record::may_replace_a_block(body)
+        {
+            return false;
+        }
         let Ok(record) = parse(Span::ZERO, body) else { return false };
-        match Key::decode(key) {
+        match key {
             Some(Key::Block(rel, fork, block)) => reference(&record, rel, fork, block)
                 .is_some_and(|block| block.will_init || restores(block)),
             Some(Key::Slru(area, number)) => {
@@ -86,6 +92,7 @@ impl Postgres {
     }
 }
 
+#[inline(always)] // Moving a record costs about as much as taking it apart.
 fn parse(span: Span, body: &[u8]) -> Res<Record<'_>> {
     let record = Record::parse(span, body);
     let record = record.map_err(|error| Fault(error.to_string()))?;

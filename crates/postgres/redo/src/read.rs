@@ -18,6 +18,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `count` bytes.
+    #[inline]
     pub fn take(&mut self, count: usize) -> Res<&'a [u8]> {
         let end = self.at.checked_add(count);
         match end.and_then(|end| self.bytes.get(self.at..end)) {
@@ -41,11 +42,13 @@ impl<'a> Reader<'a> {
     }
 
     /// The next byte.
+    #[inline]
     pub fn u8(&mut self) -> Res<u8> {
         Ok(u8::from_le_bytes(self.array()?))
     }
 
     /// The next two bytes.
+    #[inline]
     pub fn u16(&mut self) -> Res<u16> {
         Ok(u16::from_le_bytes(self.array()?))
     }
@@ -77,6 +80,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Moves to the next multiple of `to` from the start of the slice.
+    #[inline]
     pub fn align(&mut self, to: usize) -> Res<()> {
         let ahead = self.at.next_multiple_of(to) - self.at;
         self.take(ahead).map(|_| ())

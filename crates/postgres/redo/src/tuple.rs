@@ -150,20 +150,26 @@ impl<'a> HeapTuple<'a> {
     }
 }
 
-/// Header of a new heap tuple from the parts of it that records hold, with room for what follows.
-pub fn heap_tuple(
+/// Header of a new heap tuple from the parts of it that records hold.
+#[inline]
+pub(crate) fn heap_header(
     (infomask2, infomask, hoff): (u16, u16, u8),
     xid: u32,
     tid: Tid,
-    room: usize,
-) -> Vec<u8> {
+) -> [u8; HEAP_HEADER] {
+    let mut header = [0; HEAP_HEADER];
+    header[0..4].copy_from_slice(&xid.to_le_bytes());
+    header[12..18].copy_from_slice(&tid.encode());
+    header[18..20].copy_from_slice(&infomask2.to_le_bytes());
+    header[20..22].copy_from_slice(&(infomask & !bits::COMBOCID).to_le_bytes());
+    header[22] = hoff;
+    header
+}
+
+/// The same, with room for what follows.
+pub fn heap_tuple(fields: (u16, u16, u8), xid: u32, tid: Tid, room: usize) -> Vec<u8> {
     let mut tuple = Vec::with_capacity(HEAP_HEADER + room);
-    tuple.resize(HEAP_HEADER, 0);
-    tuple[0..4].copy_from_slice(&xid.to_le_bytes());
-    tuple[12..18].copy_from_slice(&tid.encode());
-    tuple[18..20].copy_from_slice(&infomask2.to_le_bytes());
-    tuple[20..22].copy_from_slice(&(infomask & !bits::COMBOCID).to_le_bytes());
-    tuple[22] = hoff;
+    tuple.extend_from_slice(&heap_header(fields, xid, tid));
     tuple
 }
 

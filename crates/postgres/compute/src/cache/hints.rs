@@ -75,6 +75,20 @@ impl Hinted {
         Some(bytes)
     }
 
+    fn set_hints(&self, fork: Fork, blocks: &[u32], pages: &mut [Option<Bytes>]) {
+        let Some(ended) = self.log.ended().filter(|_| fork == Fork::Main) else { return };
+        let (mut last, mut known) = (None, None);
+        // Neighbouring rows are mostly of one transaction.
+        let mut outcome_of = |xid| {
+            known.take_if(|(of, _)| *of != xid);
+            known.get_or_insert_with(|| (xid, self.outcome_of(xid, &ended, &mut last))).1
+        };
+        for (page, block) in pages.iter_mut().zip(blocks) {
+            let Some(page) = page else { continue };
+            page::edit_table(page, *block, |table| table.set_hints(*block, &mut outcome_of));
+        }
+    }
+
     /// `last` is the page of the previous call.
     fn outcome_of(
         &self,
@@ -110,15 +124,13 @@ impl PageSource for Hinted {
         blocks: &[u32],
     ) -> Result<Vec<Option<Bytes>>, FetchError> {
         let mut pages = self.source.pages(rel, fork, blocks)?;
-        let Some(ended) = self.log.ended().filter(|_| fork == Fork::Main) else { return Ok(pages) };
-        let mut last = None;
-        for (page, block) in pages.iter_mut().zip(blocks) {
-            let Some(page) = page else { continue };
-            page::edit_table(page, *block, |table| {
-                table.set_hints(*block, |xid| self.outcome_of(xid, &ended, &mut last))
-            });
-        }
+        self.set_hints(fork, blocks, &mut pages);
         Ok(pages)
+    }
+
+    fn complete(&self, fork: Fork, blocks: &[u32], pages: &mut [Option<Bytes>]) {
+        self.source.complete(fork, blocks, pages);
+        self.set_hints(fork, blocks, pages);
     }
 
     fn versions(

@@ -117,6 +117,18 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
+    fn the_quick_look_misses_no_block_that_is_replaced(mut draft in any_draft(), kept in 0usize..4) {
+        // Most records have plain references, before any other.
+        for block in draft.blocks.iter_mut().take(kept) {
+            (block.will_init, block.image) = (false, None);
+        }
+        let replaces = draft.blocks.iter().any(|block| block.will_init || block.image.is_some());
+        let is_unusual = draft.origin.is_some() || draft.top_xid.is_some();
+        let bytes = draft.encode(Lsn(8)).expect("possible");
+        prop_assert_eq!(Record::may_replace_a_block(&bytes), replaces || is_unusual);
+    }
+
+    #[test]
     fn decoding_gives_back_what_was_built_however_it_is_cut(
         start in any_start(),
         drafts in prop::collection::vec(any_draft(), 1..12),

@@ -143,7 +143,7 @@ impl Page<'_> {
             "item {number} cannot be inserted after {count} items"
         );
         let from = Self::line_at(number);
-        self.place(number, item, true)?;
+        self.place(number, (&[], item), true)?;
         self.shift(from, from + 4, usize::from(count + 1 - number) * 4)?;
         self.point(number, item.len())
     }
@@ -156,6 +156,12 @@ impl Page<'_> {
     /// Puts an item at line pointer `number`, which must be unused or one past the last
     /// (`PageAddItem` with overwriting).
     pub fn put_item_at(&mut self, number: u16, item: &[u8]) -> Res<()> {
+        self.put_pieces_at(number, &[], item)
+    }
+
+    /// [`Page::put_item_at`] for an item that is `head` followed by `rest`.
+    #[inline(always)] // A head of fixed size is then copied without a call.
+    pub(crate) fn put_pieces_at(&mut self, number: u16, head: &[u8], rest: &[u8]) -> Res<()> {
         self.check()?;
         let count = self.item_count();
         ensure!(
@@ -166,27 +172,30 @@ impl Page<'_> {
             let line = self.line(number)?;
             ensure!(!line.is_used() && !line.has_storage(), "item {number} is in use");
         }
-        self.place(number, item, number > count)?;
-        self.point(number, item.len())
+        self.place(number, (head, rest), number > count)?;
+        self.point(number, head.len() + rest.len())
     }
 
     /// Copies an item below the others and adjusts the header.
-    fn place(&mut self, number: u16, item: &[u8], new_line: bool) -> Res<()> {
+    #[inline(always)]
+    fn place(&mut self, number: u16, (head, rest): (&[u8], &[u8]), new_line: bool) -> Res<()> {
         let lower = self.lower() + if new_line { 4 } else { 0 };
-        let size = aligned(item.len());
+        let length = head.len() + rest.len();
+        let size = aligned(length);
         let upper = self.upper();
         if lower + size > upper {
             return fault!(
-                "item {number} of {} bytes does not fit: lower {lower}, upper {upper}",
-                item.len()
+                "item {number} of {length} bytes does not fit: lower {lower}, upper {upper}"
             );
         }
-        self.put(upper - size, item)?;
+        self.put(upper - size, head)?;
+        self.put(upper - size + head.len(), rest)?;
         self.set_lower(lower)?;
         self.set_upper(upper - size)
     }
 
     /// Points line pointer `number` to the item just placed.
+    #[inline]
     fn point(&mut self, number: u16, length: usize) -> Res<()> {
         let line = ItemId { offset: self.upper(), flags: LP_NORMAL, length };
         self.put_u32(Self::line_at(number), line.pack()?)

@@ -81,6 +81,7 @@ impl<'a> Page<'a> {
     }
 
     /// `length` bytes at `at`, to change.
+    #[inline]
     pub fn get_mut(&mut self, at: usize, length: usize) -> Res<&mut [u8]> {
         match at.checked_add(length).and_then(|end| self.bytes.get_mut(at..end)) {
             Some(slice) => Ok(slice),
@@ -89,6 +90,7 @@ impl<'a> Page<'a> {
     }
 
     /// Overwrites the bytes at `at`.
+    #[inline]
     pub fn put(&mut self, at: usize, new: &[u8]) -> Res<()> {
         self.get_mut(at, new.len())?.copy_from_slice(new);
         Ok(())
@@ -118,6 +120,7 @@ impl<'a> Page<'a> {
     }
 
     /// Sets the 32-bit number at `at`.
+    #[inline]
     pub fn put_u32(&mut self, at: usize, value: u32) -> Res<()> {
         self.put(at, &value.to_le_bytes())
     }
@@ -155,6 +158,7 @@ impl<'a> Page<'a> {
     }
 
     /// Sets `pd_lower`.
+    #[inline]
     pub fn set_lower(&mut self, lower: usize) -> Res<()> {
         ensure!(lower <= PAGE_SIZE, "pd_lower {lower} would leave the page");
         self.set_header(AT_LOWER, lower as u16);
@@ -162,6 +166,7 @@ impl<'a> Page<'a> {
     }
 
     /// Sets `pd_upper`.
+    #[inline]
     pub fn set_upper(&mut self, upper: usize) -> Res<()> {
         ensure!(upper <= PAGE_SIZE, "pd_upper {upper} would leave the page");
         self.set_header(AT_UPPER, upper as u16);
@@ -220,6 +225,7 @@ impl<'a> Page<'a> {
     }
 
     /// Fails unless the header's pointers are in order, as PostgreSQL checks before moving items.
+    #[inline]
     pub fn check(&self) -> Res<()> {
         let (lower, upper, special) = (self.lower(), self.upper(), self.special());
         ensure!(

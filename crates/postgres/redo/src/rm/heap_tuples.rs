@@ -3,7 +3,7 @@
 use crate::fault::{Res, ensure, fault};
 use crate::page::Page;
 use crate::step::Step;
-use crate::tuple::{HEAP_HEADER, HEAP_ITEMS_MAX, HeapTuple, Tid, bits, heap_tuple};
+use crate::tuple::{HEAP_HEADER, HEAP_ITEMS_MAX, HeapTuple, Tid, bits, heap_header, heap_tuple};
 
 const PREFIX_FROM_OLD: u8 = 0x20;
 const SUFFIX_FROM_OLD: u8 = 0x40;
@@ -22,8 +22,14 @@ pub(super) fn infobits(set: u8) -> (u16, u16) {
 
 /// Puts a tuple at an unused line pointer of a heap page.
 pub(super) fn put_tuple(page: &mut Page<'_>, number: u16, tuple: &[u8]) -> Res<()> {
+    put_tuple_from(page, number, &[], tuple)
+}
+
+/// The same for a tuple in two pieces.
+#[inline]
+fn put_tuple_from(page: &mut Page<'_>, number: u16, header: &[u8], rest: &[u8]) -> Res<()> {
     ensure!(number <= HEAP_ITEMS_MAX, "a heap page cannot have a tuple {number}");
-    page.put_item_at(number, tuple)
+    page.put_pieces_at(number, header, rest)
 }
 
 /// Adds the tuple in the block's data (header, then the rest) at line pointer `number`.
@@ -31,9 +37,7 @@ pub(super) fn insert_tuple(step: &Step<'_>, page: &mut Page<'_>, number: u16) ->
     let mut data = step.data();
     let header = (data.u16()?, data.u16()?, data.u8()?);
     let tid = Tid { block: step.block.block, item: number };
-    let mut tuple = heap_tuple(header, step.record.xid, tid, data.remaining());
-    tuple.extend_from_slice(data.rest());
-    put_tuple(page, number, &tuple)
+    put_tuple_from(page, number, &heap_header(header, step.record.xid, tid), data.rest())
 }
 
 /// Adds the record's tuples; returns its flags.
@@ -49,9 +53,12 @@ pub(super) fn multi_insert(step: &Step<'_>, page: &mut Page<'_>) -> Res<u8> {
         let length = usize::from(data.u16()?);
         let header = (data.u16()?, data.u16()?, data.u8()?);
         let tid = Tid { block: step.block.block, item: number };
-        let mut tuple = heap_tuple(header, step.record.xid, tid, length);
-        tuple.extend_from_slice(data.take(length)?);
-        put_tuple(page, number, &tuple)?;
+        put_tuple_from(
+            page,
+            number,
+            &heap_header(header, step.record.xid, tid),
+            data.take(length)?,
+        )?;
     }
     data.finish()?;
     Ok(flags)

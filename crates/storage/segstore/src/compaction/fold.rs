@@ -25,6 +25,14 @@ fn is_large(version: &Version) -> bool {
     matches!(&version.what, What::Apply(body) if body.len() > LARGE_PART_BYTES)
 }
 
+/// Brings the versions' bodies into the processor's cache. They lie all over the log, and are waited for together here
+/// rather than one after another.
+fn prefetch(versions: &[Version]) {
+    let ends =
+        versions.iter().filter_map(|version| version.bytes().first().zip(version.bytes().last()));
+    std::hint::black_box(ends.fold(0, |sum, (first, last)| sum ^ first ^ last));
+}
+
 /// What folding needs to know besides the versions.
 pub(crate) struct Folder<'a> {
     pub(crate) engine: &'a dyn Engine,
@@ -55,6 +63,7 @@ impl Folder<'_> {
         mut versions: Vec<Version>,
         deletes: &[Place],
     ) -> Vec<Version> {
+        prefetch(&versions);
         let deleted_at = |limit: Lsn| deletes.iter().filter(|(end, _)| *end <= limit).max();
         let deleted = deleted_at(self.low_water).copied();
         let mut whole = self.older.is_empty() || deleted.is_some();
