@@ -1,4 +1,4 @@
-//! Any bytes as a master key file, a wrapped key or a compressed block: an error, or a value within bounds.
+//! Any bytes as a master key file, a wrapped key, the manifest of a save or a compressed block: an error, or a value within bounds.
 //!
 //! The block decoder is included as a file, because it is private to its crate.
 
@@ -32,6 +32,11 @@ fuzz_target!(|input: &[u8]| {
     let wrapped = [input, &digest(&SHA256, input).as_ref()[..8]].concat();
     within((4 << 10) + 2 * input.len(), || {
         assert!(wrap::unwrap(Some(&masters), b"fuzz", &wrapped).is_err(), "a forgery opens");
+    });
+
+    let manifest = [b"6fSAV\0\0\x01", input].concat();
+    within((16 << 10) + 256 * input.len(), || {
+        std::hint::black_box(segstore::saved::check_manifest(&manifest));
     });
 
     let block = Bytes::copy_from_slice(input);

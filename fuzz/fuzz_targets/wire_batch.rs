@@ -1,5 +1,5 @@
 //! Any bytes as a batch of either format whose checksums are right: an error, or a batch that encodes to the same bytes
-//! (rule F1), in bounded memory (rule F2). The same as an extension.
+//! (rule F1), in bounded memory (rule F2). The same as an extension, and as the content of a page file's block.
 
 #![no_main]
 
@@ -26,6 +26,7 @@ fuzz_target!(|input: &[u8]| {
     let bytes = Bytes::from(bytes);
     within((16 << 10) + 128 * input.len(), || {
         let chunk = Bytes::copy_from_slice(input);
+        assert!(wire::block::entries(&chunk).count() <= chunk.len());
         if let Ok(extension) = Extension::decode(chunk.clone()) {
             assert_eq!(Message::from(extension), Message::Chunk(chunk));
         }

@@ -44,6 +44,8 @@ pub use image::{ImageSource, NOT_DOWNLOADED};
 pub use keys::check_master_keys;
 pub use options::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN, Options};
 #[doc(hidden)]
+pub use read::PackedRead;
+#[doc(hidden)]
 pub use repair::UnbuildablePage;
 pub use repair::{Mend, damage, scrub};
 pub use scrub::{Scrub, ScrubbedLog, ScrubbedSegment};

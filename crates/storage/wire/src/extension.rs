@@ -4,11 +4,11 @@
 //! of these. They are sent only on a connection of [`EXTENSION_VERSION`](crate::version::EXTENSION_VERSION) or later.
 
 use bytes::Bytes;
-use types::{History, Lsn, SegmentId};
+use types::{History, Lsn, PageKey, SegmentId};
 
 use crate::codec::{Reader, Wire as _};
 use crate::error::WireError;
-use crate::message::{Message, SegmentReport};
+use crate::message::{Message, PageAnswer, SegmentReport};
 
 /// See the module's description.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,38 @@ pub enum Extension {
     },
     /// The state of that job, as `backup` encodes it.
     Saving(Bytes),
+    /// As [`Message::ReadPages`], for neighbouring keys; answered by `PackedPages`, or as that is.
+    ReadPacked {
+        /// The segment.
+        segment: SegmentId,
+        /// Read point.
+        read_point: Lsn,
+        /// The node must be complete up to here.
+        complete_to: Lsn,
+        /// The pages.
+        keys: Vec<PageKey>,
+    },
+    /// As [`Message::Pages`], with the pages that nothing has changed still in their compressed blocks.
+    PackedPages {
+        /// Blocks of page files, as [`crate::block::unpack`] takes them.
+        blocks: Vec<Bytes>,
+        /// One for each key.
+        pages: Vec<PackedPage>,
+    },
+}
+
+/// Where a page of [`Extension::PackedPages`] is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PackedPage {
+    /// All its versions are in these blocks, and the reader builds it.
+    InBlocks {
+        /// The number of the first.
+        first: u32,
+        /// Just past the last.
+        end: u32,
+    },
+    /// The node has built it.
+    Built(PageAnswer),
 }
 
 impl Extension {

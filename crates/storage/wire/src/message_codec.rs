@@ -9,7 +9,7 @@ use types::Holder;
 use crate::batch::{Batch, PartMeta};
 use crate::codec::{Reader, Wire, get_shared, put_shared, put_varint, wire_struct};
 use crate::error::WireError;
-use crate::extension::Extension;
+use crate::extension::{Extension, PackedPage};
 use crate::message::{
     Hello, Message, PageAnswer, Peer, Refusal, SegmentReport, SegmentSpec, Speaker, Welcome,
 };
@@ -100,11 +100,14 @@ wire_variants!(Extension, "extended message kind",
         1 PullPacked { segment, history, after, bytes_max },
         2 Packed { report, batches },
         3 Save { segment, job },
+        5 ReadPacked { segment, read_point, complete_to, keys },
+        6 PackedPages { blocks, pages },
     }
     { 4 Saving, }
     {}
 );
-wire_tagged!(Refusal, PageAnswer, Speaker, Extension);
+wire_variants!(PackedPage, "packed page", { 1 InBlocks { first, end }, } { 2 Built, } {});
+wire_tagged!(Refusal, PageAnswer, Speaker, Extension, PackedPage);
 
 wire_struct!(Hello, 2 + 16 + 1 + 1, { version, cluster, from, az });
 wire_struct!(Welcome, 2 + 16 + 1, { node, incarnation, az });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tls::Role::{Instance, Node, Operator};
 use tls::{Identity, Role, audit};
 use types::{SegmentId, VolumeId};
-use wire::{Message, Refusal};
+use wire::{Extension, Message, Refusal};
 
 use crate::shared::Shared;
 
@@ -31,8 +31,11 @@ fn allowed(message: &Message) -> (&'static [Role], Option<SegmentId>) {
         Message::AskManifest { segment } | Message::AskFile { segment, .. } => {
             (&[Node], Some(*segment))
         }
-        // The extensions are the requests of archivers.
-        Message::Chunk(_) => (&[Node], None),
+        Message::Chunk(bytes) => match Extension::decode(bytes.clone()) {
+            Ok(Extension::ReadPacked { segment, .. }) => (&[Instance, Node], Some(segment)),
+            // The other requests are those of archivers.
+            _ => (&[Node], None),
+        },
         Message::ListSegments | Message::AskFileUse { .. } => (&[Operator], None),
         Message::CreateSegment(_)
         | Message::DropSegment { .. }

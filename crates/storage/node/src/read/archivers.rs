@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use anyhow::Context as _;
-use bytes::Bytes;
 use segstore::ClonePoint;
 use segstore::saved::Save;
 use types::{History, Lsn, SegmentId};
@@ -14,10 +13,10 @@ use crate::shared::{Shared, check_complete};
 /// Bytes of log in one answer, before compression.
 const LOG_BYTES_MAX: u32 = 32 << 20;
 
-/// The answer to the extension in these bytes.
-pub(super) fn answer(shared: &Shared, bytes: Bytes) -> Result<Message, Refusal> {
+/// The answer to an archiver's request.
+pub(super) fn answer(shared: &Shared, request: Extension) -> Result<Message, Refusal> {
     let malformed = |why: &dyn std::fmt::Display| Refusal::Malformed(why.to_string());
-    let answer = match Extension::decode(bytes).map_err(|error| malformed(&error))? {
+    let answer = match request {
         Extension::PullPacked { segment, history, after, bytes_max } => {
             pull(shared, segment, &history, after, bytes_max.min(LOG_BYTES_MAX))?
         }
@@ -26,9 +25,7 @@ pub(super) fn answer(shared: &Shared, bytes: Bytes) -> Result<Message, Refusal> 
                 shared.saver.get().ok_or_else(|| malformed(&"this node writes no backups"))?;
             Extension::Saving(saver(segment, &job).into())
         }
-        Extension::Packed { .. } | Extension::Saving(_) => {
-            return Err(malformed(&"an answer is not a request to a node"));
-        }
+        _ => return Err(malformed(&"an answer is not a request to a node")),
     };
     Ok(answer.into())
 }

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use wire::Message;
+use wire::{Extension, Message};
 
 use crate::net::channels::Post;
 use crate::read::fetch::answer_or_defer;
@@ -23,6 +23,17 @@ pub(crate) fn answer_or_queue(
     (from, version): (Requester, Option<u16>),
     mut message: Message,
 ) -> Option<Message> {
+    if let Message::Chunk(bytes) = &message
+        && let Ok(Extension::ReadPacked { segment, read_point, complete_to, keys }) =
+            Extension::decode(bytes.clone())
+    {
+        // Only plain reads wait for a backup's objects, and have a limit on their answer's size.
+        message = if keys.len() > KEYS_MAX || shared.store.remote_objects(segment) > 0 {
+            Message::ReadPages { segment, read_point, complete_to, keys }
+        } else {
+            shared.disk_reads.push(from, message)?
+        };
+    }
     if let Message::ReadPages { segment, read_point, complete_to, keys } = &message
         && keys.len() <= KEYS_MAX
     {

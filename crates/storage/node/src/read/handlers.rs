@@ -4,11 +4,12 @@
 //! published account ([`Shared::may_read`]); the store answers from a consistent snapshot.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Instant;
 
-use segstore::{Chain, Export, NOT_DOWNLOADED};
+use segstore::{Chain, Export, NOT_DOWNLOADED, PackedRead};
 use types::{Lsn, PageKey, SegmentId};
-use wire::{Message, PageAnswer, Refusal};
+use wire::{Extension, Message, PackedPage, PageAnswer, Refusal};
 
 use crate::net::channels::ChainJob;
 use crate::requester::ConnectionId;
@@ -49,7 +50,7 @@ pub(crate) fn answer(
 ) -> Message {
     let result = match message {
         Message::ReadPages { segment, read_point, complete_to, keys } => {
-            read_pages(shared, segment, read_point, complete_to, &keys)
+            read_pages(shared, segment, read_point, complete_to, &keys).map(Message::Pages)
         }
         Message::ReadVersions { segment, read_point, complete_to, keys } => {
             read_versions(shared, segment, read_point, complete_to, &keys)
@@ -82,7 +83,13 @@ pub(crate) fn answer(
                      manifest"
             ))),
         },
-        Message::Chunk(bytes) => super::archivers::answer(shared, bytes),
+        Message::Chunk(bytes) => match Extension::decode(bytes) {
+            Ok(Extension::ReadPacked { segment, read_point, complete_to, keys }) => {
+                read_packed(shared, segment, read_point, complete_to, &keys)
+            }
+            Ok(request) => super::archivers::answer(shared, request),
+            Err(error) => Err(Refusal::Malformed(error.to_string())),
+        },
         other => {
             Err(Refusal::Malformed(format!("message kind {} is not a read request", other.kind())))
         }
@@ -106,13 +113,35 @@ fn wake_for(shared: &Shared, refusal: &Refusal) {
     }
 }
 
-fn read_pages(
+/// Sends unchanged pages in their compressed blocks, and builds the others (rule N41).
+fn read_packed(
     shared: &Shared,
     segment: SegmentId,
     read_point: Lsn,
     complete_to: Lsn,
     keys: &[PageKey],
 ) -> Result<Message, Refusal> {
+    shared.may_read(segment, complete_to)?;
+    let PackedRead { blocks, places } = shared.store.read_packed(segment, keys, read_point);
+    let changed = keys.iter().zip(&places).filter(|(_, place)| place.is_none());
+    let changed: Vec<PageKey> = changed.map(|(key, _)| *key).collect();
+    let mut built = read_pages(shared, segment, read_point, complete_to, &changed)?.into_iter();
+    shared.metrics.pages.inc_by((keys.len() - changed.len()) as u64);
+    let page = |place: Option<Range<u32>>| match place {
+        Some(Range { start, end }) => Some(PackedPage::InBlocks { first: start, end }),
+        None => built.next().map(PackedPage::Built),
+    };
+    Ok(Extension::PackedPages { blocks, pages: places.into_iter().map_while(page).collect() }
+        .into())
+}
+
+fn read_pages(
+    shared: &Shared,
+    segment: SegmentId,
+    read_point: Lsn,
+    complete_to: Lsn,
+    keys: &[PageKey],
+) -> Result<Vec<PageAnswer>, Refusal> {
     let begin = Instant::now();
     shared.may_read(segment, complete_to)?;
     let mut pages = Vec::with_capacity(keys.len());
@@ -140,7 +169,7 @@ fn read_pages(
     }
     shared.metrics.pages.inc_by(keys.len() as u64);
     shared.metrics.read_seconds.observe(begin.elapsed().as_secs_f64());
-    Ok(Message::Pages(pages))
+    Ok(pages)
 }
 
 fn read_versions(

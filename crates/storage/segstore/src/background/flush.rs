@@ -12,7 +12,7 @@ use crate::compaction::merge::{MergeJob, StepError, Sweep};
 use crate::compaction::sources::{Memory, Sources};
 use crate::compaction::{Work, policy};
 use crate::error::StoreError;
-use crate::index::Table;
+use crate::index::{Size, Table};
 use crate::pages::stub::is_downloading;
 use crate::pages::version::RangeDelete;
 use crate::pages::{Layers, PageFile};
@@ -22,6 +22,16 @@ use crate::store::Store;
 /// A flush takes in a dense range only if files have at most so many times the bytes of its changes there. Delta layers
 /// that have piled up are left to merges, which go in steps.
 const READ_PER_CHANGED: u64 = 5;
+
+/// Above the low-water mark, at most one byte in so many that enters the base is one that folding would have removed.
+const SHARE_UNFOLDED: u64 = 8;
+
+/// The size of a segment's pages, about.
+fn page_bytes(files: Layers<'_>) -> u64 {
+    let sum = |size: fn(&PageFile) -> u64| files.base.iter().map(|file| size(file)).sum::<u64>();
+    let average = sum(|file| file.meta.bytes).checked_div(sum(|file| file.meta.images));
+    average.unwrap_or(u64::MAX).min(PAGE_BYTES as u64)
+}
 
 /// A flush under way.
 struct Flush<'a> {
@@ -104,8 +114,7 @@ impl Store {
         let wanted = |delete: &&RangeDelete| delete.span.end > after && delete.span.end <= upto;
         let deletes = index.deletes.iter().filter(wanted).cloned().collect();
         let (low_water, files) = (index.state.low_water.min(upto), Arc::clone(&index.files));
-        let may_enter_base =
-            low_water == upto && index.whole_files_wanted == 0 && !index.is_damaged();
+        let may_enter_base = index.whole_files_wanted == 0 && !index.is_damaged();
         drop(index);
         work.merge_steps = 0;
         let table = segment.write().freeze(upto);
@@ -139,12 +148,17 @@ impl Store {
         older: Layers<'_>,
         may_enter_base: bool,
     ) -> Result<(), StoreError> {
-        let changes = self.changes(flush, older);
-        let ranges = if may_enter_base && !is_downloading(&flush.files) && !self.is_low_on_space() {
-            self.dense_ranges(work, older, &changes)
-        } else {
-            Vec::new()
-        };
+        let (sizes, page) = (flush.table.sizes(flush.after, flush.upto), page_bytes(older));
+        let changes = self.changes(&sizes, page);
+        let is_settled = flush.low_water == flush.upto;
+        let may_enter_base = may_enter_base
+            && (is_settled || self.needs_no_folding(&sizes, page, older, flush.low_water));
+        let mut ranges = Vec::new();
+        if may_enter_base && !is_downloading(&flush.files) && !self.is_low_on_space() {
+            ranges = self.dense_ranges(work, older, &changes);
+            // Above the mark the old pages would have to stay beside the new ones.
+            ranges.retain(|range| is_settled || range.bytes * SHARE_UNFOLDED <= range.changes);
+        }
         let position = |key: PageKey| changes.partition_point(|(changed, _)| *changed < key);
         let (mut sparse, mut done) = (Vec::new(), 0);
         for range in ranges {
@@ -159,24 +173,34 @@ impl Store {
     }
 
     /// The keys of a flush, ascending, and about how many bytes each would take in a delta layer.
-    fn changes(&self, flush: &Flush<'_>, older: Layers<'_>) -> Vec<Change> {
-        let sum =
-            |size: fn(&PageFile) -> u64| older.base.iter().map(|file| size(file)).sum::<u64>();
-        let average = sum(|file| file.meta.bytes).checked_div(sum(|file| file.meta.images));
-        let page = average.unwrap_or(u64::MAX).min(PAGE_BYTES as u64);
-        let sizes = flush.table.sizes(flush.after, flush.upto).into_iter();
-        let folded = sizes.map(|(key, size)| {
+    fn changes(&self, sizes: &[(PageKey, Size)], page: u64) -> Vec<Change> {
+        let folded = |(key, size): &(PageKey, Size)| {
             let image = page.max(size.largest.into());
-            (
-                key,
-                if size.versions as usize > self.options.fold_parts {
-                    image
-                } else {
-                    image.min(size.bytes.into())
-                },
-            )
-        });
-        folded.collect()
+            let is_long = size.versions as usize > self.options.fold_parts;
+            (*key, if is_long { image } else { image.min(size.bytes.into()) })
+        };
+        sizes.iter().map(folded).collect()
+    }
+
+    /// Whether a flush above the low-water mark would gain little by waiting for it, as when each page is filled by one
+    /// record. The delta layers that wait count too: a base that reaches beyond them makes them due (S26).
+    fn needs_no_folding(
+        &self,
+        sizes: &[(PageKey, Size)],
+        page: u64,
+        older: Layers<'_>,
+        low_water: Lsn,
+    ) -> bool {
+        let is_foldable = |size: &&Size| {
+            size.versions as usize > self.options.fold_parts
+                || u64::from(size.bytes) > page.max(size.largest.into()) * 5 / 4
+        };
+        let (sizes, bytes) =
+            (sizes.iter().map(|(_, size)| size), |size: &Size| u64::from(size.bytes));
+        let waiting = older.delta_layers.iter().filter(|file| file.meta.high > low_water);
+        let waiting = waiting.map(|file| file.meta.bytes);
+        let foldable: u64 = sizes.clone().filter(is_foldable).map(bytes).chain(waiting).sum();
+        foldable * SHARE_UNFOLDED <= sizes.map(bytes).sum()
     }
 
     fn dense_ranges(&self, work: &Work, older: Layers<'_>, changes: &[Change]) -> Vec<Dense> {

@@ -10,4 +10,4 @@ mod segment_index;
 mod table;
 
 pub(crate) use segment_index::{Index, Run};
-pub(crate) use table::Table;
+pub(crate) use table::{Size, Table};

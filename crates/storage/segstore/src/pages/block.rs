@@ -6,7 +6,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use types::{Epoch, Lsn, PageKey, SegmentId, Span};
+use types::{Epoch, PageKey, SegmentId, Span};
+use wire::block::{Entry, Kind};
 
 use super::version::{RangeDelete, Version, What};
 use crate::codec::{self, Malformed, Reader, get_segment, put_segment, put_varint};
@@ -99,11 +100,11 @@ pub(crate) fn put_entry(
 ) {
     let shared = previous.map_or(0, |last| last.common_prefix(key));
     let kind = match version.what {
-        What::Apply(_) => 0,
-        What::Put(_) => 1,
-        What::Image(_) => 2u8,
+        What::Apply(_) => Kind::Apply,
+        What::Put(_) => Kind::Put,
+        What::Image(_) => Kind::Image,
     };
-    out.push(shared as u8 | kind << 5);
+    out.push(shared as u8 | (kind as u8) << 5);
     out.extend_from_slice(&key.0[shared..]);
     put_varint(out, u64::from(version.number));
     put_varint(out, version.span.end.0);
@@ -113,29 +114,14 @@ pub(crate) fn put_entry(
 
 /// Entries of a block, in order; bodies are slices of it.
 pub(crate) fn entries(block: &Bytes) -> Result<Vec<(PageKey, Version)>, Malformed> {
-    let mut reader = Reader::new(block);
     let mut entries = Vec::new();
-    let mut key = PageKey::MIN;
-    while !reader.is_done() {
-        let first = reader.byte()?;
-        let shared = usize::from(first & 0x1f);
-        if shared > PageKey::SIZE {
-            return Err(Malformed("invalid entry key"));
-        }
-        key.0[shared..].copy_from_slice(reader.take(PageKey::SIZE - shared)?);
-        let number = u32::try_from(reader.varint()?).map_err(|_| Malformed("change number"))?;
-        let end = reader.varint()?;
-        let start =
-            end.checked_sub(reader.varint()?).ok_or(Malformed("invalid entry LSN range"))?;
-        let length = reader.bytes()?.len();
-        let body = block.slice(reader.at - length..reader.at);
-        let what = match first >> 5 {
-            0 => What::Apply(body),
-            1 => What::Put(body),
-            2 => What::Image(body),
-            _ => return Err(Malformed("unknown entry type")),
+    for entry in wire::block::entries(block) {
+        let Entry { key, span, number, kind, body } = entry.map_err(Malformed)?;
+        let what = match kind {
+            Kind::Apply => What::Apply(body),
+            Kind::Put => What::Put(body),
+            Kind::Image => What::Image(body),
         };
-        let span = Span { start: Lsn(start), end: Lsn(end) };
         entries.push((key, Version { span, number, epoch: Epoch(0), what }));
     }
     Ok(entries)

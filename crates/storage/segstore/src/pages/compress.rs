@@ -3,26 +3,17 @@
 //! Delta layers are short-lived and get LZ4. A base file's blocks get LZ4 where that leaves a quarter or less,
 //! and otherwise zstd, which is about four times slower and far better on text and B-trees.
 
-use std::cell::RefCell;
-
 use bytes::Bytes;
-use zstd::bulk::{Compressor, Decompressor};
+use wire::block::{CONTENT_BYTES_MAX, LZ4, STORED, ZSTD};
+use zstd::bulk::Compressor;
 
 use crate::codec::Malformed;
 
-/// Bytes before the data.
-const HEADER: usize = 5;
-/// No block is compressed, or decompressed, beyond this: a block ends with at most one batch's part.
-const CONTENT_BYTES_MAX: usize = types::FRAME_BYTES_MAX;
 const ZSTD_LEVEL: i32 = 1;
 /// LZ4 is good enough for a base file if it leaves one part in so many.
 const LZ4_RATIO_GOOD: usize = 4;
 /// After a block that needed zstd, so many more get it without a try of LZ4: neighbours are alike.
 const ZSTD_RUN: u32 = 15;
-
-const STORED: u8 = 0;
-const LZ4: u8 = 1;
-const ZSTD: u8 = 2;
 
 /// How much time a block is worth.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,31 +78,9 @@ pub(crate) fn is_small(packed: &[u8], content: &[u8]) -> bool {
     packed.len() * LZ4_RATIO_GOOD <= content.len()
 }
 
-thread_local! {
-    /// Making a context costs more than decompressing a block.
-    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
-}
-
 /// The content of a packed block, if it has at most `bytes_max` bytes.
 pub(crate) fn unpack(packed: &Bytes, bytes_max: u64) -> Result<Bytes, Malformed> {
-    let ([method, length @ ..], data) =
-        packed.split_first_chunk::<HEADER>().ok_or(Malformed("block too short"))?;
-    let length = u32::from_le_bytes(*length) as usize;
-    if length as u64 > bytes_max || (*method != STORED && length > CONTENT_BYTES_MAX) {
-        return Err(Malformed("block claims too much content"));
-    }
-    let content = match *method {
-        STORED => Some(packed.slice(HEADER..)),
-        LZ4 => lz4::block::decompress(data, Some(length as i32)).ok().map(Bytes::from),
-        ZSTD => {
-            let mut content = Vec::with_capacity(length);
-            let done =
-                DECOMPRESSOR.with_borrow_mut(|it| it.decompress_to_buffer(data, &mut content));
-            done.ok().map(|_| Bytes::from(content))
-        }
-        _ => return Err(Malformed("unknown compression method")),
-    };
-    content.filter(|content| content.len() == length).ok_or(Malformed("block does not decompress"))
+    wire::block::unpack(packed, bytes_max).map_err(Malformed)
 }
 
 #[cfg(test)]
@@ -119,6 +88,8 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
+
+    use wire::block::HEADER;
 
     use super::*;
 

@@ -168,6 +168,10 @@ impl PageFile {
         file_name(self.meta.number)
     }
 
+    pub(super) fn format(&self) -> &Format {
+        &self.shared.format
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.shared.path
     }

@@ -31,6 +31,16 @@ impl Format {
         self.binding.seal(offset, out);
     }
 
+    /// The block read from `offset`, checked and decrypted.
+    pub(crate) fn open(&self, offset: u64, raw: Bytes) -> Result<Bytes, Malformed> {
+        let block = self.binding.open(offset, raw)?;
+        let Some(file) = &self.key else { return Ok(block) };
+        let mut sealed = Vec::from(block);
+        let opened = file.key.open(&self.binding.context(offset), &mut sealed);
+        opened.map_err(|_| Malformed("block fails authentication"))?;
+        Ok(sealed.into())
+    }
+
     /// The content of the block read from `offset`, which has at most `bytes_max` bytes.
     pub(crate) fn decode(
         &self,
@@ -38,13 +48,7 @@ impl Format {
         raw: Bytes,
         bytes_max: u64,
     ) -> Result<Decoded, Malformed> {
-        let mut block = self.binding.open(offset, raw)?;
-        if let Some(file) = &self.key {
-            let mut sealed = Vec::from(block);
-            let opened = file.key.open(&self.binding.context(offset), &mut sealed);
-            opened.map_err(|_| Malformed("block fails authentication"))?;
-            block = sealed.into();
-        }
+        let block = self.open(offset, raw)?;
         match self.layout {
             Layout::V4 => Ok(Decoded { content: block, packed: None }),
             Layout::V5 => {

@@ -25,11 +25,15 @@ use std::sync::Arc;
 
 use types::{Engine, Lsn, PageKey};
 
-use super::block::BlockAt;
+use super::bad::after;
+use super::block::{self, BlockAt, Layout};
 use super::file::PageFile;
 use super::meta::{FileMeta, Slice};
-use super::version::{Found, RangeDelete};
+use super::version::{Found, RangeDelete, newest_delete};
 use crate::error::{StoreError, not_downloaded};
+
+/// A page whose versions may lie in more blocks has a long chain, which a node's lookup does not read whole.
+const BLOCKS_OF_PAGE_MAX: usize = 2;
 
 /// A segment's files, or those below some of them.
 #[derive(Clone, Copy, Default)]
@@ -107,6 +111,35 @@ impl<'a> Layers<'a> {
             file.collect(engine, key, (after, read_point), found)?;
         }
         Ok(())
+    }
+
+    /// The base file's blocks that have all of a page's versions, if the indexes show that no other file has anything of
+    /// it. No block is read.
+    pub(crate) fn only_blocks(
+        &self,
+        key: &PageKey,
+        read_point: Lsn,
+    ) -> Option<(&'a Arc<PageFile>, Vec<BlockAt>)> {
+        let base = self.under(key)?;
+        let FileMeta { layout, high, .. } = base.meta;
+        if layout == Layout::V4 || base.meta.is_stub() || *key == PageKey::MAX {
+            return None;
+        }
+        let hash = block::key_hash(key);
+        for file in self.delta_layers.iter().take_while(|file| file.meta.high > high) {
+            let loaded = Some(file).filter(|file| !file.meta.is_stub())?.loaded().ok()?;
+            if block::filter_may_hold(&loaded.filter, hash)
+                || newest_delete(loaded.deletes.around(key), key, read_point).is_some()
+            {
+                return None;
+            }
+        }
+        let loaded = base.loaded().ok()?;
+        let blocks = loaded.blocks_of(&(*key..after(key)));
+        let is_deleted = newest_delete(loaded.deletes.around(key), key, read_point).is_some();
+        let is_there = block::filter_may_hold(&loaded.filter, hash) && !is_deleted;
+        (is_there && (1..=BLOCKS_OF_PAGE_MAX).contains(&blocks.len()))
+            .then(|| (base, blocks.to_vec()))
     }
 
     /// The delta layers, and of the base what a range of keys concerns.

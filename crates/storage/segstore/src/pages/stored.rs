@@ -1,4 +1,4 @@
-//! Reads of many blocks of a page file at once: as they are stored, for backup, or decoded, for restores.
+//! Reads of many blocks of a page file at once: as they are stored, for backup, compressed, for scans, or decoded, for restores.
 
 use std::ops::Range;
 
@@ -52,6 +52,16 @@ impl PageFile {
             })?;
         }
         Ok(cut(&all?, start, &wanted))
+    }
+
+    /// Adjacent blocks, checked and decrypted but still compressed, with one read. `None` if any cannot be had: a lookup
+    /// then finds out why.
+    pub(crate) fn packed_blocks(&self, blocks: &[BlockAt]) -> Option<Vec<Bytes>> {
+        let (first, last) = blocks.first().zip(blocks.last())?;
+        let raw = self.raw(first.offset, last.bytes().end.checked_sub(first.offset)?).ok()?;
+        let open =
+            |at: &BlockAt| self.format().open(at.offset, cut(&raw, first.offset, &at.bytes()));
+        blocks.iter().map(|at| open(at).ok()).collect()
     }
 
     /// The versions of these keys, in order, with one read.

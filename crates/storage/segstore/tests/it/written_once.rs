@@ -128,6 +128,38 @@ fn behind_a_lagging_replica_a_bulk_job_writes_its_records_and_then_its_pages() {
 }
 
 #[test]
+fn pages_that_one_record_fills_are_written_once_however_far_the_mark_lags() {
+    let mut database = Database::new(usize::MAX);
+    let before = database.rest();
+    for first in (TABLE..TABLE + LOADED * 2).step_by(40) {
+        let fill = |page| (vec![apply(page)], dense_body(page, PAGE));
+        database.commit((first..first + 40).map(fill).collect());
+    }
+    let middle = database.ends[database.ends.len() / 2];
+    for page in [TABLE + 9, TABLE + LOADED + 999].map(key) {
+        let exists =
+            matches!(database.store.read_page(SEGMENT, &page, middle), PageAnswer::Page { .. });
+        assert_eq!(exists, database.model.page(&page, middle).is_some());
+    }
+    let cost = (database.rest() - before) as f64 / (LOADED * 2 * PAGE as u64) as f64 / 1.1;
+    assert!(cost < 1.3, "{cost}");
+}
+
+#[test]
+fn a_scan_gets_unchanged_pages_in_their_blocks_and_the_others_not() {
+    let (store, model) = before_a_split(&MemDisk::new());
+    let keys: Vec<PageKey> = (0..KEYS).map(key).collect();
+    let read = store.read_packed(SEGMENT, &keys, Lsn::MAX);
+    let built: Vec<usize> = (0..keys.len()).filter(|at| read.places[*at].is_none()).collect();
+    for changed in [2, 20, 21, 22, 23, 24, 25, 50, 55] {
+        assert!(built.contains(&changed), "{built:?}");
+    }
+    // A delta layer's filter may claim a few more.
+    assert!(built.len() < 14 && read.blocks.len() < 32, "{built:?}, {}", read.blocks.len());
+    model.check(&store, KEYS, &[Lsn::MAX]);
+}
+
+#[test]
 fn scattered_updates_rewrite_only_the_table_that_they_change() {
     let mut database = Database::new(2);
     database.cost(LOADED, |row| [TABLE + row / 12, INDEX + row / 12].into_iter());

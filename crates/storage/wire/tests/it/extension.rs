@@ -4,13 +4,17 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
-use types::Lsn;
-use wire::{Extension, Message};
+use types::{Lsn, PageKey};
+use wire::{Extension, Message, PackedPage, PageAnswer};
 
 use crate::strategies::{history, report, segment};
 
 fn extension() -> impl Strategy<Value = Extension> {
     let bytes = || vec(any::<u8>(), 0..40).prop_map(Bytes::from);
+    let page = prop_oneof![
+        any::<(u32, u32)>().prop_map(|(first, end)| PackedPage::InBlocks { first, end }),
+        bytes().prop_map(|bytes| PackedPage::Built(PageAnswer::Page { version: Lsn(8), bytes })),
+    ];
     prop_oneof![
         (segment(), history(), any::<(u64, u32)>()).prop_map(
             |(segment, history, (after, bytes_max))| {
@@ -21,11 +25,31 @@ fn extension() -> impl Strategy<Value = Extension> {
             .prop_map(|(report, batches)| Extension::Packed { report, batches }),
         (segment(), bytes()).prop_map(|(segment, job)| Extension::Save { segment, job }),
         bytes().prop_map(Extension::Saving),
+        (segment(), any::<[u64; 2]>(), vec(any::<[u8; PageKey::SIZE]>(), 0..4)).prop_map(
+            |(segment, [read_point, complete_to], keys)| Extension::ReadPacked {
+                segment,
+                read_point: Lsn(read_point),
+                complete_to: Lsn(complete_to),
+                keys: keys.into_iter().map(PageKey).collect(),
+            }
+        ),
+        (vec(bytes(), 0..4), vec(page, 0..4))
+            .prop_map(|(blocks, pages)| Extension::PackedPages { blocks, pages }),
     ]
 }
 
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(6), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn any_bytes_as_a_block_give_entries_within_it_or_one_error(
+        content in vec(prop_oneof![0..4u8, Just(20), any::<u8>()], 0..200),
+    ) {
+        let content = Bytes::from(content);
+        let entries: Vec<_> = wire::block::entries(&content).collect();
+        prop_assert!(entries.iter().rev().skip(1).all(Result::is_ok));
+        prop_assert!(entries.iter().flatten().map(|entry| entry.body.len() + 5).sum::<usize>() <= content.len());
+    }
 
     #[test]
     fn an_extension_comes_back_as_it_was_and_a_changed_one_has_only_its_own_encoding(

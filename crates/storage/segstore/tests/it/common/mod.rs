@@ -6,14 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use env::{Disk, MemDisk};
 use segstore::{
-    Chain, Identity, LogEntry, Options, RestoredSegment, SegmentState, Store, StoreError,
+    Chain, Identity, LogEntry, Options, PackedRead, RestoredSegment, SegmentState, Store,
+    StoreError,
 };
 use types::{
     ClusterId, Engine, EngineError, Epoch, EpochStart, GroupId, History, Holder, Incarnation, Lsn,
     MembershipEpoch, PageKey, SegmentId, Span, Timeline, VolumeId,
 };
 use wire::{
-    Batch, BatchHeader, Change, PageAnswer, Part, PartMeta, Peer, SegmentReport, SegmentSpec,
+    Batch, BatchHeader, Change, PageAnswer, Part, PartMeta, Peer, SegmentReport, SegmentSpec, block,
 };
 
 /// A page is a digest of everything applied to it, in order, then filler: any part lost, repeated
@@ -269,6 +270,7 @@ impl Model {
             let all: Vec<PageKey> = (0..keys).map(key).collect();
             let mut together = store.read_pages(SEGMENT, &all, *read_point).collect::<Vec<_>>();
             together.reverse();
+            let packed = store.read_packed(SEGMENT, &all, *read_point);
             for number in 0..keys {
                 let key = key(number);
                 let page = self.page(&key, *read_point);
@@ -283,6 +285,10 @@ impl Model {
                         expected.push((key, *version, Bytes::from(bytes.clone())));
                     }
                     _ => panic!("page {number} at {read_point}: {page:?} is {answer:?}"),
+                }
+                if let Some(built) = build_packed(&packed, number as usize, (&key, *read_point)) {
+                    let expected = page.as_ref().map(|(_, bytes)| bytes.as_slice());
+                    assert_eq!(built.as_deref(), expected, "page {number} from its blocks");
                 }
                 let version = store.read_version(SEGMENT, &key, *read_point).expect("version");
                 assert_eq!(version, page.map(|(version, _)| version), "version of {number}");
@@ -322,6 +328,20 @@ impl Model {
         let expected: Vec<_> = above.map(|(epoch, _, part)| (*epoch, part.clone())).collect();
         assert_eq!(found, expected, "chain after {after}");
     }
+}
+
+/// What a reader makes of the blocks of the page at this position; `None` if it has none.
+pub fn build_packed(
+    read: &PackedRead,
+    at: usize,
+    wanted: (&PageKey, Lsn),
+) -> Option<Option<Bytes>> {
+    let mut entries = Vec::new();
+    for number in read.places[at].clone()? {
+        let content = block::unpack(&read.blocks[number as usize], u64::MAX).expect("intact");
+        entries.extend(block::entries(&content).map(|entry| entry.expect("well formed")));
+    }
+    Some(block::page(&Toy, wanted, entries.iter()).expect("builds"))
 }
 
 pub fn scan(store: &Store, read_point: Lsn) -> Vec<(PageKey, Lsn, Bytes)> {
