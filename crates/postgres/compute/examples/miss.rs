@@ -60,7 +60,9 @@ fn storage(stats: Arc<CacheStats>) -> StorageReader {
     let node = "a1".parse().expect("a name");
     let view = View(node, listener.local_addr().expect("bound").to_string());
     std::thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| serve(node, stream))
+        for stream in listener.incoming().flatten() {
+            std::thread::spawn(move || serve(node, stream));
+        }
     });
     let party = Party {
         cluster: ClusterId(1),
@@ -82,15 +84,16 @@ fn main() {
     Map::create_absent(&instance, &NAME, BLOCKS_PER_SEGMENT).expect("a map");
     File::create(instance.data(&NAME).as_str()).expect("a file");
     let stats = Arc::<CacheStats>::default();
-    let filler =
-        Filler::new(Claimants::new(board, instance), Arc::new(storage(Arc::clone(&stats))), stats);
-    let _server = Server::start(instance, board, filler, Box::new(|_| 0)).expect("started");
+    let reader = Arc::new(storage(Arc::clone(&stats)));
+    let filler = Filler::new(Claimants::new(board, instance), Arc::clone(&reader) as _, stats);
+    let _server =
+        Server::start_with_loops(instance, board, (filler, Some(reader)), Box::new(|_| 0))
+            .expect("started");
     let socket = socket::connect(&instance).expect("connected");
-    let (mut mailbox, mut page) = (None, [0; 8192]);
+    let (mut channel, mut page) = (None, [0; 8192]);
     for at in 0..MISSES * times.expect("usage: miss miss TIMES") {
         let block = at.wrapping_mul(7_919) % BLOCKS_PER_SEGMENT;
-        let errno =
-            bypass::exchange(socket, &mut mailbox, &bypass::request(&NAME, block), &mut page);
+        let errno = bypass::ask_for_page(socket, &mut channel, (&NAME, block), &mut page);
         assert_eq!(errno, Ok(bypass::PAGE_FOLLOWS));
     }
     assert_eq!(page, PAGE);

@@ -9,12 +9,15 @@
 //! their words), `life` (whether the driver lives), [`access`] (reads, writes and discards that obey
 //! them), [`request`] (messages on the driver's socket), [`socket`] (its addresses), [`worker`] (commands from
 //! the daemon to the server), [`vacuum`] (row counts for autovacuum), [`descriptor`] (passing sockets),
-//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass` and `mailbox` (single pages), [`pace`] (bulk writes), `buffers` (prewarming),
+//! [`sql`] (questions of the SQL functions), [`space`] (requests on a full disk), `bypass`, `area`, `mailbox` and `ring` (pages that are not read from files),
+//! [`pace`] (bulk writes), `buffers` (prewarming),
 //! `placeholder` (pages that storage cannot build).
 
 #![expect(unsafe_code, reason = "shared memory and raw system calls are this crate's subject")]
 
 pub mod access;
+#[doc(hidden)]
+pub mod area;
 pub mod board;
 #[doc(hidden)]
 pub mod buffers;
@@ -31,6 +34,8 @@ pub mod pace;
 pub mod placeholder;
 pub mod request;
 #[doc(hidden)]
+pub mod ring;
+#[doc(hidden)]
 pub mod sample;
 pub mod slot;
 pub mod socket;
@@ -42,6 +47,8 @@ pub mod worker;
 pub use board::{Board, BoardError, Flush, Mode, NoRoom, SharedBoard};
 pub use instance::{Instance, PathText};
 pub use ipc::{descriptor, sys};
+#[doc(hidden)]
+pub use map::Page;
 pub use map::{BLOCK_BYTES, BLOCKS_PER_SEGMENT, Map, State};
 pub use name::{FileKind, STAGED_SLOTS, SegmentName, classify};
 pub use request::{Reply, Request};

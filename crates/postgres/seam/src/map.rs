@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! byte 0      magic, 8 bytes
-//! byte 8      32 bits: the file has no hole below this offset (0: unknown); zeros up to 4096
+//! byte 8      32 bits: the file has no hole below this offset (0: unknown)
+//! byte 16     64 bits: the map's ID (0: none yet); zeros up to 4096
 //! byte 4096   one 32-bit word per block of the segment (131,072 of them):
 //!             bit 0 ABSENT   1 REFERENCED   2 WRITTEN   3 WRITING   4 WAITERS
 //!             bits 5..17 owner of the claim (place on the board), 0 = unclaimed
@@ -23,7 +24,7 @@
 //! The count is what makes a read right: a reader notes the word, reads, and looks again. If the
 //! block was evicted and filled in between, ABSENT looks the same but the count does not (rule H5).
 
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst, fence};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst, fence};
 
 use crate::slot::Claimant;
 use crate::sys::{self, Mapping};
@@ -34,10 +35,15 @@ pub const BLOCK_BYTES: u64 = 8192;
 /// Blocks of a full segment file (`RELSEG_SIZE`).
 pub const BLOCKS_PER_SEGMENT: u32 = 131_072;
 
+/// The bytes of a block.
+#[doc(hidden)]
+pub type Page = [u8; BLOCK_BYTES as usize];
+
 const MAGIC: &[u8; 8] = b"SIXMAP01";
 const HEADER_BYTES: usize = 4096;
 /// Where the header says how far the file has its space on the disk.
 const ALLOCATED_AT: usize = 8;
+const ID_AT: usize = 16;
 /// What the system gives a mapped file its place by.
 const PAGE_BYTES: usize = 4096;
 const MAP_BYTES: usize = HEADER_BYTES + BLOCKS_PER_SEGMENT as usize * 4;
@@ -101,6 +107,14 @@ impl State {
     #[must_use]
     pub fn same_absence(self, later: State) -> bool {
         self.0 & COUNT == later.0 & COUNT
+    }
+
+    pub(crate) fn bits(self) -> u32 {
+        self.0
+    }
+
+    pub(crate) fn from_bits(bits: u32) -> State {
+        State(bits)
     }
 
     fn owner(self) -> u32 {
@@ -289,6 +303,26 @@ impl Map {
     fn allocated(&self) -> &AtomicU32 {
         // SAFETY: as in `word`.
         unsafe { self.mapping.start().add(ALLOCATED_AT).cast::<AtomicU32>().as_ref() }
+    }
+
+    fn id_word(&self) -> &AtomicU64 {
+        // SAFETY: as in `word`; the offset is a multiple of eight.
+        unsafe { self.mapping.start().add(ID_AT).cast::<AtomicU64>().as_ref() }
+    }
+
+    /// What tells this map from an earlier or later one of its name; zero if it has no ID.
+    pub(crate) fn id(&self) -> u64 {
+        self.id_word().load(SeqCst)
+    }
+
+    /// The map's ID. If it has none, it gets one from this random number.
+    #[doc(hidden)]
+    pub fn assign_id(&self, random: impl FnOnce() -> u64) -> u64 {
+        if self.id() == 0 {
+            // Another thread may have been first.
+            self.id_word().compare_exchange(0, random().max(1), SeqCst, SeqCst).ok();
+        }
+        self.id()
     }
 
     /// Whether the block has never been read, written or absent: an idea of a file's growth.

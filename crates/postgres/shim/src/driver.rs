@@ -2,12 +2,15 @@
 //! needed. A request that wants an answer is repeated until there is one: a driver that is gone is
 //! waited for, a fence ends the process.
 
+use std::cell::UnsafeCell;
+use std::ops::Range;
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering::SeqCst};
 
-use seam::mailbox::Mailbox;
+use seam::bypass::Channel;
+use seam::ring::Ring;
 use seam::space::SpaceRequest;
-use seam::{Instance, Reply, Request, SegmentName, bypass, socket, sys};
+use seam::{Instance, Page, Reply, Request, SegmentName, bypass, socket, sys};
 
 use crate::{process, replay, waits};
 
@@ -18,20 +21,25 @@ const PAUSE_MILLISECONDS: u32 = 50;
 const HELLO_ATTEMPTS: u32 = 200;
 
 static CONNECTION: AtomicI32 = AtomicI32::new(NONE);
-/// The mailbox of `CONNECTION`, between two requests.
-static MAILBOX: AtomicPtr<u8> = AtomicPtr::new(null_mut());
+static CHANNEL: Kept = Kept(UnsafeCell::new(None));
 static BELL: AtomicI32 = AtomicI32::new(NONE);
 /// A request is under way on `CONNECTION`; one made meanwhile, from a signal handler, takes its own.
 static BUSY: AtomicBool = AtomicBool::new(false);
 
+/// The channel of `CONNECTION`, between two requests.
+struct Kept(UnsafeCell<Option<Channel>>);
+
+// SAFETY: it is used only by whoever has set `BUSY`.
+unsafe impl Sync for Kept {}
+
 /// Forgets the parent's connection, in a child just forked.
 pub fn forget() {
-    drop(take_mailbox());
+    BUSY.store(false, SeqCst);
+    exclusively(|channel| *channel = None);
     let inherited = CONNECTION.swap(NONE, SeqCst);
     if inherited != NONE {
         sys::close(inherited);
     }
-    BUSY.store(false, SeqCst);
 }
 
 /// Wakes the driver. It is asked again before long if this comes to nothing.
@@ -57,21 +65,37 @@ pub fn fetch(name: &SegmentName, first: u32, count: u32) -> Result<(), i32> {
     waits::for_storage(|| tell(&Request::Fetch { name: *name, first, count, hint: 0 }))
 }
 
-/// Asks for one block. True if its page is in `page`; false if it has been made present, or the driver is gone.
-pub fn fetch_page(name: &SegmentName, block: u32, page: &mut [u8]) -> Result<bool, i32> {
+/// Looks into the ring, if this process has it (`seam` H20).
+pub fn in_ring(look: impl FnOnce(&Ring) -> bool) -> bool {
+    exclusively(|channel| channel.as_ref().is_some_and(|channel| look(channel.ring())))
+        == Some(true)
+}
+
+/// Asks for one block. True if its page is in `page`; false if it has been made present or put into the ring, or the
+/// driver is gone.
+pub fn fetch_page(name: &SegmentName, block: u32, page: &mut Page) -> Result<bool, i32> {
+    match try_fetch(|fd, channel| bypass::ask_for_page(fd, channel, (name, block), page))? {
+        0 => Ok(false),
+        bypass::PAGE_FOLLOWS => Ok(true),
+        errno => Err(errno),
+    }
+}
+
+/// Has two or more blocks made present or put into the ring. A failure shows when they are read.
+pub fn fetch_run(name: &SegmentName, blocks: &Range<u32>) {
+    let _errno = try_fetch(|fd, channel| bypass::ask_for_blocks(fd, channel, name, blocks));
+}
+
+/// The errno of the reply; zero if the driver is gone.
+fn try_fetch(
+    exchange: impl FnOnce(i32, &mut Option<Channel>) -> Result<i32, i32>,
+) -> Result<i32, i32> {
     replay::note_replayed()?;
     let instance = process::instance().ok_or(libc::EIO)?;
     if process::board()?.is_fenced() {
         stop();
     }
-    let request = bypass::request(name, block);
-    let exchange =
-        || with_mailbox(instance, |fd, mailbox| bypass::exchange(fd, mailbox, &request, page));
-    match waits::for_storage(exchange).unwrap_or(0) {
-        0 => Ok(false),
-        bypass::PAGE_FOLLOWS => Ok(true),
-        errno => Err(errno),
-    }
+    Ok(waits::for_storage(|| with_channel(instance, exchange)).unwrap_or(0))
 }
 
 /// Has the driver do something; returns when it is done.
@@ -170,35 +194,42 @@ fn with_connection<T>(
     instance: &Instance,
     exchange: impl FnOnce(i32) -> Result<T, i32>,
 ) -> Result<T, i32> {
-    with_mailbox(instance, |fd, mailbox| {
-        mailbox.iter_mut().for_each(Mailbox::close);
-        exchange(fd)
-    })
+    with_channel(instance, |fd, _| exchange(fd))
 }
 
-fn with_mailbox<T>(
+fn with_channel<T>(
     instance: &Instance,
-    exchange: impl FnOnce(i32, &mut Option<Mailbox>) -> Result<T, i32>,
+    exchange: impl FnOnce(i32, &mut Option<Channel>) -> Result<T, i32>,
 ) -> Result<T, i32> {
-    if BUSY.swap(true, SeqCst) {
+    if BUSY.load(SeqCst) {
         let fd = socket::connect(instance)?;
         let reply = exchange(fd, &mut None);
         sys::close(fd);
         return reply;
     }
-    let mut mailbox = take_mailbox();
-    let reply = connection(instance)
-        .and_then(|fd| exchange(fd, &mut mailbox).inspect_err(|_| disconnect(fd)));
-    if let Some(mailbox) = mailbox.filter(|_| reply.is_ok()) {
-        MAILBOX.store(mailbox.into_raw(), SeqCst);
-    }
-    BUSY.store(false, SeqCst);
-    reply
+    let on_connection = |channel: &mut Option<Channel>| {
+        let fd = connection(instance)?;
+        exchange(fd, channel).inspect_err(|_| {
+            *channel = None;
+            disconnect(fd);
+        })
+    };
+    exclusively(on_connection).unwrap_or(Err(libc::EBUSY))
 }
 
-fn take_mailbox() -> Option<Mailbox> {
-    // SAFETY: only `into_raw`'s results are stored there, and each is taken once.
-    unsafe { Mailbox::from_raw(MAILBOX.swap(null_mut(), SeqCst)) }
+/// Runs `work` with the channel, unless a request is under way.
+fn exclusively<T>(work: impl FnOnce(&mut Option<Channel>) -> T) -> Option<T> {
+    if BUSY.swap(true, SeqCst) {
+        return None;
+    }
+    // Taken out meanwhile, so that a child that a signal handler forks finds no half-changed one.
+    // SAFETY: this call has set `BUSY`.
+    let mut channel = unsafe { (*CHANNEL.0.get()).take() };
+    let result = work(&mut channel);
+    // SAFETY: as above.
+    unsafe { *CHANNEL.0.get() = channel };
+    BUSY.store(false, SeqCst);
+    Some(result)
 }
 
 /// Stops the server: a newer epoch has taken over. Never returns, so no call reports success.

@@ -12,18 +12,27 @@ use interpose::export;
 use libc::{iovec, off_t, size_t, ssize_t};
 use seam::access::Extent;
 use seam::space::is_full;
-use seam::{Map, SegmentName, sys};
+use seam::{BLOCK_BYTES, Map, SegmentName, sys};
 
 use crate::table::{self, Meaning};
 use crate::{backup, pacing, raw, relation, replay, space, wal};
 
 /// Runs a call piece by piece until it is done, comes up short, or fails.
-fn piecewise(whole: Extent, mut call: impl FnMut(Extent, usize) -> isize) -> ssize_t {
+fn piecewise(whole: Extent, call: impl FnMut(Extent, usize) -> isize) -> ssize_t {
+    in_steps(whole, |rest| rest.piece(), call)
+}
+
+/// The same with the beginning that `next` cuts from the rest each time.
+fn in_steps(
+    whole: Extent,
+    next: impl Fn(Extent) -> Extent,
+    mut call: impl FnMut(Extent, usize) -> isize,
+) -> ssize_t {
     let before = sys::errno();
     let mut done: u64 = 0;
     while done < whole.bytes {
         let rest = Extent { offset: whole.offset.saturating_add(done), bytes: whole.bytes - done };
-        let piece = rest.piece();
+        let piece = next(rest);
         let result = call(piece, usize::try_from(done).unwrap_or(usize::MAX));
         let Ok(count) = u64::try_from(result) else {
             // What was done before the failure counts; the next call meets the failure again.
@@ -58,7 +67,7 @@ unsafe fn pread_relation(
         return unsafe { raw::pread(fd, into, bytes, offset) };
     };
     pacing::pause_if_due(whole.bytes);
-    let result = piecewise(whole, |piece, done| {
+    let read_piece = |piece, done: usize| {
         let (bytes, offset) = numbers(piece);
         // SAFETY: `done + bytes` stays within what the caller gave.
         let into = unsafe { into.add(done) };
@@ -70,6 +79,13 @@ unsafe fn pread_relation(
         }
         let into = unsafe { std::slice::from_raw_parts_mut(into, bytes) };
         space::read_through(fd, map, name, piece, into)
+    };
+    let result = piecewise(whole, |piece, done| {
+        if !relation::prepare(map, name, piece) {
+            return read_piece(piece, done);
+        }
+        let block = |rest| Extent { bytes: BLOCK_BYTES, ..rest };
+        in_steps(piece, block, |block, more| read_piece(block, done + more))
     });
     if result > 0
         && let Err(errno) = crate::process::quietly(backup::cover_pages_read)
@@ -260,7 +276,7 @@ unsafe fn preadv2_any(
             // One request for all absent blocks, not one per buffer. The reads below report a failure.
             let bytes = list.iter().fold(0, |sum, buffer| buffer.iov_len.saturating_add(sum));
             if let Some(whole) = relation::extent(offset, bytes).filter(|_| list.len() > 1) {
-                crate::process::quietly(|| relation::read(&map, &name, whole.piece(), || 0));
+                relation::prepare(&map, &name, whole.piece());
             }
             return unsafe {
                 each_buffer(list, offset, |into, bytes, at| {

@@ -1,7 +1,7 @@
 //! Relation segment files: reads see only what is present, writes claim and win (rules R2, R2a).
 
 use seam::access::{self, Extent};
-use seam::{BLOCK_BYTES, Map, SegmentName, State, sys};
+use seam::{BLOCK_BYTES, Map, Page, SegmentName, State, sys};
 
 use crate::{driver, process, raw, replay, reserve};
 
@@ -36,7 +36,39 @@ pub fn read(map: &Map, name: &SegmentName, piece: Extent, read: impl FnMut() -> 
     access::read_present(map, piece, process::claimant, fetch, read).unwrap_or_else(failed)
 }
 
-/// Asks for a piece that is exactly one absent block (`seam` H15). `None` if it is to be read from the file.
+fn is_missing(state: State) -> bool {
+    state.is_absent() && !state.is_claimed()
+}
+
+/// Whether the piece's blocks may be read without being made present (`seam` H15).
+fn may_bypass(piece: Extent) -> bool {
+    // Replay reads a block twice (rule L130), and is about to write it anyway.
+    piece.bytes.is_multiple_of(BLOCK_BYTES)
+        && piece.offset.is_multiple_of(BLOCK_BYTES)
+        && !replay::in_recovery()
+}
+
+/// Gets the absent blocks of a piece of several with one request. True if some are in the ring, so that the piece must be
+/// read block by block. A failure shows when they are read.
+pub fn prepare(map: &Map, name: &SegmentName, piece: Extent) -> bool {
+    let blocks = piece.first()..piece.first() + piece.count();
+    let absent = || blocks.clone().filter(|block| map.state(*block).is_absent());
+    if blocks.len() < 2 || absent().next().is_none() {
+        return false;
+    }
+    process::quietly(|| {
+        if !may_bypass(piece) {
+            read(map, name, piece, || 0);
+            return false;
+        }
+        if !driver::in_ring(|ring| absent().all(|block| ring.has(map, block))) {
+            driver::fetch_run(name, &blocks);
+        }
+        driver::in_ring(|ring| absent().any(|block| ring.has(map, block)))
+    })
+}
+
+/// Gets a piece that is exactly one absent block from the ring or the driver. `None` if it is to be read from the file.
 ///
 /// # Safety
 /// `into` is valid for writing the piece's bytes.
@@ -46,23 +78,22 @@ pub unsafe fn read_absent(
     piece: Extent,
     into: *mut u8,
 ) -> Option<isize> {
-    let (block, is_whole) =
-        (piece.first(), piece.bytes == BLOCK_BYTES && piece.offset.is_multiple_of(BLOCK_BYTES));
-    let is_missing = |state: State| state.is_absent() && !state.is_claimed();
-    // Replay reads a block twice (rule L130), and is about to write it anyway.
-    if !is_whole || !is_missing(map.state(block)) || replay::in_recovery() {
+    let block = piece.first();
+    if piece.bytes != BLOCK_BYTES || !is_missing(map.state(block)) || !may_bypass(piece) {
         return None;
     }
     let before = map.look(block);
     // SAFETY: the caller's promise.
-    let page = unsafe { std::slice::from_raw_parts_mut(into, BLOCK_BYTES as usize) };
-    let is_sent = match process::quietly(|| driver::fetch_page(name, block, page)) {
-        Ok(is_sent) => is_sent,
+    let page = unsafe { &mut *into.cast::<Page>() };
+    let from_ring = |page: &mut Page| driver::in_ring(|ring| ring.read(map, block, page));
+    let fetch = || Ok(from_ring(page) || driver::fetch_page(name, block, page)? || from_ring(page));
+    let has_page = match process::quietly(fetch) {
+        Ok(has_page) => has_page,
         Err(errno) => return Some(failed(errno)),
     };
     // The driver has opened the file by its name, which may be another file's by now.
     let after = map.look_again(block);
-    (is_sent && is_missing(after) && before.same_absence(after)).then_some(BLOCK_BYTES as isize)
+    (has_page && is_missing(after) && before.same_absence(after)).then_some(BLOCK_BYTES as isize)
 }
 
 /// Writes one piece of a file: `write` is the system call on exactly that piece.

@@ -4,6 +4,7 @@
 //! claim is held while storage is asked, so PostgreSQL's own writes never wait for the network; the
 //! block's word, noted before asking, tells afterwards whether the page is still wanted (rule H5).
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -23,6 +24,7 @@ use crate::cache::local::{BLOCK, Local};
 use crate::cache::open_files::OpenFiles;
 use crate::cache::read_ahead::{self, CHUNK_BLOCKS, WINDOW_MAX, WINDOW_MIN};
 use crate::cache::source::{FetchError, PageSource, fork_of};
+use crate::cache::streams::Stream;
 use crate::disk::{self, shortage};
 
 /// Most blocks asked for at once.
@@ -62,7 +64,8 @@ pub struct Filler {
     misses: AtomicU64,
     passed_on: AtomicU64,
     vain_pauses: AtomicU64,
-    recent: Mutex<RecentMisses>,
+    recent_blocks: Mutex<RecentMisses>,
+    recent_chunks: Mutex<RecentMisses>,
     /// The [`seam::sys::uptime`] until which the disk is taken to be full; zero once that has passed.
     full_until: AtomicU64,
 }
@@ -113,7 +116,8 @@ impl Filler {
             misses: AtomicU64::new(0),
             passed_on: AtomicU64::new(0),
             vain_pauses: AtomicU64::new(0),
-            recent: Mutex::default(),
+            recent_blocks: Mutex::default(),
+            recent_chunks: Mutex::default(),
             full_until: AtomicU64::new(0),
         })
     }
@@ -215,19 +219,73 @@ impl Filler {
 
     /// The page of a missed block that is not worth caching (rule C15). `None` if the block is to be filled.
     pub(super) fn bypass(&self, local: &Local, block: u32) -> Result<Option<Bytes>, i32> {
-        let (name, size) = (&local.name, CacheStats::get(&self.stats.reachable_bytes));
-        let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.is_nearly_full()
-            || fork_of(name).1 != Fork::Main
-            || self.flying().blocks.contains(&(*name, block))
-            || (!self.is_overfull() && recent().is_repeated(name, block, size / BLOCK as u64))
-        {
+        if self.is_flying(local, block) || self.admits_block(&local.name, block) {
             return Ok(None);
         }
         self.misses.fetch_add(1, SeqCst);
         match self.absent_page(local, block) {
             Err(libc::EAGAIN) => Ok(None),
             page => page.map(Some),
+        }
+    }
+
+    fn is_flying(&self, local: &Local, block: u32) -> bool {
+        self.flying().blocks.contains(&(local.name, block))
+    }
+
+    /// Notes a miss of a single block, and returns whether the cache takes it in (rule C15).
+    pub(super) fn admits_block(&self, name: &SegmentName, block: u32) -> bool {
+        self.admits(&self.recent_blocks, name, block, 1)
+    }
+
+    /// The same for a run of about `blocks` that begins with `first`.
+    fn admits(
+        &self,
+        recent: &Mutex<RecentMisses>,
+        name: &SegmentName,
+        first: u32,
+        blocks: u32,
+    ) -> bool {
+        let runs = CacheStats::get(&self.stats.reachable_bytes) / BLOCK as u64 / u64::from(blocks);
+        let recent = || recent.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.is_nearly_full()
+            || fork_of(name).1 != Fork::Main
+            || (!self.is_overfull() && recent().is_repeated(name, first, runs))
+    }
+
+    /// The state of a block whose page an event loop is about to request; `None` if storage is not where it must come from.
+    pub(super) fn begin_passing(&self, local: &Local, block: u32) -> Option<State> {
+        let seen = local.map.state(block);
+        let is_in_overflow = self.claimants.overflow().page(&local.name, block, seen).is_some();
+        (seen.is_absent() && !is_in_overflow && !self.is_flying(local, block)).then_some(seen)
+    }
+
+    /// What its reader is to get of a page that the event loop has received, under the condition of rule C20.
+    pub(super) fn pass(
+        &self,
+        local: &Local,
+        (block, seen): (u32, State),
+        page: Bytes,
+    ) -> Option<Bytes> {
+        let (name, mut pages) = (&local.name, [Some(page).filter(|page| page.len() == BLOCK)]);
+        self.source.complete(fork_of(name).1, &[name.first_block() + block], &mut pages);
+        self.claimants.command_ids().restore(name, &[block], &mut pages).ok()?;
+        let ([page], now) = (pages, local.map.look_again(block));
+        let page = page.filter(|_| now.is_absent() && seen.same_absence(now))?;
+        self.misses.fetch_add(1, SeqCst);
+        CacheStats::add(&self.stats.demanded, 1);
+        CacheStats::add(&self.passed_on, 1);
+        Some(page)
+    }
+
+    /// Caches a page that [`Filler::pass`] has returned, unless there is no space.
+    pub(super) fn put_passed(&self, local: &Local, (block, seen): (u32, State), page: Bytes) {
+        let flight = self.take_off(local, std::iter::once(block));
+        if !flight.blocks.is_empty()
+            && !self.is_disk_full()
+            && let Ok(filled) = self.put(local, &[(block, seen)], &[Some(page)])
+        {
+            self.passed_on.fetch_sub(filled, SeqCst);
         }
     }
 
@@ -296,8 +354,43 @@ impl Filler {
     /// Fetches the chunk that a scan has just missed a block of, unless eviction is far behind.
     pub(super) fn fetch_chunk(&self, local: &Local, blocks: Range<u32>) {
         if !self.is_overfull() {
-            self.fetch_once(local, blocks, &self.stats.demanded);
+            self.fetch_once(local, blocks, &self.stats.demanded, None);
         }
+    }
+
+    /// [`Filler::prefetch`] of one chunk for a scan that can read the ring.
+    pub(super) fn prefetch_for_scan(
+        &self,
+        name: &SegmentName,
+        blocks: Range<u32>,
+        stream: &Stream,
+    ) {
+        if let Ok(Some(local)) = self.open(name) {
+            self.fetch_once(&local, blocks, &self.stats.prefetched, Some(stream));
+        }
+    }
+
+    /// Fetches `wanted` for such a scan, and returns whether the `missed` ones among them are present or in the ring.
+    pub(super) fn fetch_for_scan(
+        &self,
+        local: &Local,
+        (wanted, missed): (Range<u32>, Range<u32>),
+        stream: &Stream,
+    ) -> bool {
+        self.misses.fetch_add(1, SeqCst);
+        for chunk in read_ahead::chunks(within_file(wanted)) {
+            self.fetch_once(local, chunk, &self.stats.demanded, Some(stream));
+        }
+        let mut flying = self.flying();
+        for block in within_file(missed) {
+            while local.map.state(block).is_absent() && !stream.has(local, block) {
+                if self.is_stopped() || !flying.blocks.contains(&(local.name, block)) {
+                    return false;
+                }
+                flying = self.wait(flying);
+            }
+        }
+        true
     }
 
     /// Asks storage once for those of the blocks that are absent and not on their way. They ascend, and are at most
@@ -307,7 +400,7 @@ impl Filler {
         local: &Local,
         blocks: impl Iterator<Item = u32>,
     ) -> Option<u64> {
-        self.fetch_once(local, blocks, &self.stats.prefetched)
+        self.fetch_once(local, blocks, &self.stats.prefetched, None)
     }
 
     fn fetch_once(
@@ -315,9 +408,16 @@ impl Filler {
         local: &Local,
         blocks: impl Iterator<Item = u32>,
         counter: &AtomicU64,
+        stream: Option<&Stream>,
     ) -> Option<u64> {
-        let flight = self.take_off(local, blocks);
-        if self.is_stopped() || self.is_disk_full() {
+        let is_in_ring = |block: &u32| stream.is_some_and(|stream| stream.has(local, *block));
+        let flight = self.take_off(local, blocks.filter(|block| !is_in_ring(block)));
+        let is_cached = |first: &u32| {
+            !self.is_disk_full()
+                && self.admits(&self.recent_chunks, &local.name, *first, CHUNK_BLOCKS)
+        };
+        let stream = stream.filter(|_| !flight.blocks.first().is_some_and(is_cached));
+        if self.is_stopped() || (stream.is_none() && self.is_disk_full()) {
             return None;
         }
         if flight.blocks.is_empty() {
@@ -325,6 +425,12 @@ impl Filler {
         }
         let seen = look(local, &flight.blocks);
         let pages = self.pages(&local.name, &flight.blocks).ok()?;
+        if let Some(stream) = stream {
+            stream.put(local, &seen, &self.with_overflow(local, &seen, &pages));
+            CacheStats::add(counter, seen.len() as u64);
+            CacheStats::add(&self.passed_on, seen.len() as u64);
+            return Some(0);
+        }
         let filled = self.put(local, &seen, &pages).ok()?;
         CacheStats::add(counter, filled);
         Some(filled)
@@ -344,7 +450,7 @@ impl Filler {
     }
 
     /// Eviction stops at seven eighths of the cache's size, so a cache that evicts is always nearly full.
-    fn is_nearly_full(&self) -> bool {
+    pub(super) fn is_nearly_full(&self) -> bool {
         let size = CacheStats::get(&self.stats.reachable_bytes);
         CacheStats::get(&self.stats.resident_bytes) >= size / 16 * 13
     }
@@ -463,6 +569,22 @@ impl Filler {
         }
     }
 
+    /// Storage's pages, or instead the overflow's (rule C21).
+    fn with_overflow<'a>(
+        &self,
+        local: &Local,
+        seen: &[(u32, State)],
+        pages: &'a [Option<Bytes>],
+    ) -> Cow<'a, [Option<Bytes>]> {
+        if !self.claimants.board().has_overflow() {
+            return Cow::Borrowed(pages);
+        }
+        let newest = |((block, state), stored): (&(u32, State), &Option<Bytes>)| {
+            self.claimants.overflow().page(&local.name, *block, *state).or_else(|| stored.clone())
+        };
+        seen.iter().zip(pages).map(newest).collect()
+    }
+
     /// Puts pages in place where they are still wanted; returns how many.
     fn put(
         &self,
@@ -474,14 +596,8 @@ impl Filler {
         if self.is_stopped() {
             return Err(libc::EIO);
         }
-        let newest = |((block, state), stored): (&(u32, State), &Option<Bytes>)| {
-            self.claimants.overflow().page(&local.name, *block, *state).or_else(|| stored.clone())
-        };
-        let has_overflow = self.claimants.board().has_overflow();
-        let merged: Option<Vec<_>> =
-            has_overflow.then(|| seen.iter().zip(pages).map(newest).collect());
-        let pages = merged.as_deref().unwrap_or(pages);
-        let done = self.claimants.with(|claimant| install(local, seen, pages, claimant));
+        let pages = self.with_overflow(local, seen, pages);
+        let done = self.claimants.with(|claimant| install(local, seen, &pages, claimant));
         match done.unwrap_or_else(|| Err(io::Error::from_raw_os_error(libc::ENFILE))) {
             Ok(filled) => {
                 CacheStats::add(&self.stats.too_late, seen.len() as u64 - filled);

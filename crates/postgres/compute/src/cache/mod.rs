@@ -2,16 +2,19 @@
 //! they take too much room. Rules C1.. are this directory's README's.
 //!
 //! Reading order: [`local`] (one segment file and its map), `open_files`, [`claimants`], [`fill`] and `install`
-//! (absent to present), [`server`] and `connection` (requests from PostgreSQL's processes), `read_ahead`, `admission`, [`source`] and [`storage`]
+//! (absent to present), [`server`], `connection` and `channels` (requests from PostgreSQL's processes), `event_loop` and `write_behind`
+//! (single pages), `read_ahead`, `prefetcher` and `streams` (scans), `admission`, [`source`] and [`storage`]
 //! (pages from storage nodes), `unbuildable` (those that they cannot build), [`resident`] (what is there, and what goes next), `size`, [`evict`], `judge` and `punch`
 //! (present to absent), [`page`] (what eviction looks at in a page), [`writer`] (what a writer's cache knows of its
 //! volume), [`start`] (all of it together), [`init_forks`] (before a promotion). For a full disk: `overflow`,
 //! `low_space` and `preallocation`. For what storage's pages lack: `command_ids` and `hints`.
 
 mod admission;
+mod channels;
 pub mod claimants;
 mod command_ids;
 mod connection;
+mod event_loop;
 pub mod evict;
 pub mod fill;
 mod hints;
@@ -24,6 +27,7 @@ mod open_files;
 mod overflow;
 pub mod page;
 mod preallocation;
+mod prefetcher;
 mod punch;
 pub(crate) mod read_ahead;
 pub mod resident;
@@ -32,8 +36,10 @@ mod size;
 pub mod source;
 pub mod start;
 pub mod storage;
+mod streams;
 #[doc(hidden)]
 pub mod unbuildable;
+mod write_behind;
 pub mod writer;
 
 pub use claimants::Claimants;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use seam::{BLOCKS_PER_SEGMENT, SegmentName};
 
 /// Blocks of a chunk: 512 KiB.
-pub(crate) const CHUNK_BLOCKS: u32 = 64;
+pub(crate) const CHUNK_BLOCKS: u32 = seam::ring::CHUNK_BLOCKS;
 /// Smallest and largest number of blocks requested ahead of a scan.
 pub(super) const WINDOW_MIN: u32 = 8;
 pub(super) const WINDOW_MAX: u32 = 2048;
@@ -52,6 +52,12 @@ impl Scan {
 pub(super) struct Scans(VecDeque<Scan>);
 
 impl Scans {
+    /// Notes a miss of one block, unless it continues a scan. Returns whether it has.
+    pub(super) fn note_if_scattered(&mut self, name: &SegmentName, block: u32) -> bool {
+        !self.0.iter().any(|scan| scan.is_continued_by(name, block))
+            && self.note(name, block..block.saturating_add(1), 0, 0).is_none()
+    }
+
     /// Notes a miss. `hint`: blocks that the process says it will read next.
     pub(super) fn note(
         &mut self,

@@ -1,5 +1,5 @@
-//! Requests from PostgreSQL's processes: one connection and one thread per process that has missed
-//! a block, plus a few threads that read ahead.
+//! Requests from PostgreSQL's processes on the daemon's socket. Each connection has a thread, which may wait for as long as
+//! a request takes. Most misses do not come this way, but through an event loop.
 
 use std::io;
 use std::net::Shutdown;
@@ -7,47 +7,40 @@ use std::ops::Range;
 use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::{Builder, JoinHandle};
 
 use bytes::Bytes;
+use seam::bypass::{Accepts, PAGE_FOLLOWS};
+use seam::mailbox::LOOPS_MAX;
 use seam::space::SpaceRequest;
-use seam::{Instance, Request, SegmentName, SharedBoard, bypass, socket};
+use seam::{Instance, Request, SegmentName, SharedBoard, socket};
 
+use crate::cache::channels::Channels;
 use crate::cache::connection::Connection;
+use crate::cache::event_loop::EventLoop;
 use crate::cache::fill::Filler;
 use crate::cache::local::BLOCK;
-use crate::cache::open_files::KEPT_FOR;
-use crate::cache::read_ahead::{self, Scans};
+use crate::cache::prefetcher::Prefetcher;
+use crate::cache::storage::StorageReader;
+use crate::cache::streams::Stream;
+use crate::cache::write_behind::WriteBehind;
 use crate::disk::shortage;
 
 /// Stack of a connection's thread: it does little.
 const STACK_BYTES: usize = 256 << 10;
-/// Threads that read ahead, each with one request in flight: as many as a group has members.
-const AHEAD_THREADS: usize = types::COPIES;
-/// Chunks waiting to be read ahead; more are dropped, they were only a guess.
-const AHEAD_QUEUE: usize = 256;
+/// There is an event loop for so many cores.
+const CORES_PER_LOOP: usize = 4;
 
 /// Answers what is not about pages: zero, or the errno that PostgreSQL is to get.
 pub type Office = Box<dyn Fn(Request) -> i32 + Send + Sync>;
-
-type Chunk = (SegmentName, Range<u32>);
-
-/// What is left to do when a request has succeeded.
-enum Answer {
-    Done,
-    /// This chunk is worth fetching once the process has its reply.
-    ThenFetch(Chunk),
-    /// The page goes with the reply.
-    Page(Bytes),
-}
 
 struct Shared {
     board: SharedBoard,
     filler: Arc<Filler>,
     office: Office,
-    ahead: SyncSender<Chunk>,
+    prefetcher: Prefetcher,
+    channels: Arc<Channels>,
     stopping: AtomicBool,
     /// Connections, to be closed when another server takes over.
     clients: Mutex<Vec<Weak<UnixStream>>>,
@@ -77,31 +70,67 @@ impl Server {
         filler: Arc<Filler>,
         office: Office,
     ) -> io::Result<Server> {
+        Server::start_with_loops(instance, board, (filler, None), office)
+    }
+
+    /// The same, with event loops that read from the nodes of `reader`. That must be where the filler's pages come from.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    #[doc(hidden)]
+    pub fn start_with_loops(
+        instance: Instance,
+        board: SharedBoard,
+        (filler, reader): (Arc<Filler>, Option<Arc<StorageReader>>),
+        office: Office,
+    ) -> io::Result<Server> {
         let fd = socket::listen(&instance).map_err(io::Error::from_raw_os_error)?;
         // SAFETY: a descriptor just made, which nobody else owns.
         #[expect(unsafe_code, reason = "the socket comes from a crate that knows no std types")]
         let listener = UnixListener::from(unsafe { OwnedFd::from_raw_fd(fd) });
-        let (ahead, ranges) = sync_channel(AHEAD_QUEUE);
-        let ranges = Arc::new(Mutex::new(ranges));
-        for _ in 0..AHEAD_THREADS {
-            let (filler, ranges) = (Arc::clone(&filler), Arc::clone(&ranges));
-            let worker = Builder::new().name("cache-ahead".to_owned());
-            worker.spawn(move || fetch_ahead(&filler, &ranges))?;
-        }
-        let stopping = AtomicBool::new(false);
-        let clients = Mutex::default();
-        let shared = Arc::new(Shared { board, filler, office, ahead, stopping, clients });
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let loops = reader.as_ref().map_or(0, |_| cores.div_ceil(CORES_PER_LOOP).min(LOOPS_MAX));
+        let shared = Arc::new(Shared {
+            board,
+            prefetcher: Prefetcher::start(&filler)?,
+            channels: Arc::new(Channels::new(loops)?),
+            filler,
+            office,
+            stopping: AtomicBool::new(false),
+            clients: Mutex::default(),
+        });
         let accepting = Arc::clone(&shared);
         let acceptor = Builder::new()
             .name("cache-server".to_owned())
             .spawn(move || accept(&listener, &accepting))?;
-        Ok(Server { instance, shared, acceptor: Some(acceptor) })
+        let server = Server { instance, shared, acceptor: Some(acceptor) };
+        reader.map_or(Ok(()), |reader| server.start_loops(&reader))?;
+        Ok(server)
+    }
+
+    fn start_loops(&self, reader: &Arc<StorageReader>) -> io::Result<()> {
+        let Shared { filler, prefetcher, channels, .. } = &*self.shared;
+        for (number, bell) in channels.bells().enumerate() {
+            let event_loop = EventLoop {
+                number,
+                bell,
+                channels: Arc::clone(channels),
+                filler: Arc::clone(filler),
+                reader: Arc::clone(reader),
+                write_behind: WriteBehind::start(Arc::clone(filler), prefetcher.clone())?,
+            };
+            let shared = Arc::clone(&self.shared);
+            let thread = Builder::new().name("cache-loop".to_owned());
+            thread.spawn(move || event_loop.run(|| shared.stopping.load(SeqCst)))?;
+        }
+        Ok(())
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         self.shared.stopping.store(true, SeqCst);
+        self.shared.channels.wake_loops();
         // The acceptor sits in accept: knock.
         if let Ok(fd) = socket::connect(&self.instance) {
             seam::sys::close(fd);
@@ -144,8 +173,7 @@ fn accept(listener: &UnixListener, shared: &Arc<Shared>) {
 }
 
 fn serve(shared: &Shared, stream: &UnixStream) {
-    let mut scans = Scans::default();
-    let mut connection = Connection::new(stream, shared.board);
+    let mut connection = Connection::new(stream, shared.board, &shared.channels);
     while let Some(bytes) = connection.next_request() {
         let Some(request) = Request::decode(&bytes) else {
             if let Some(request) = SpaceRequest::decode(&bytes) {
@@ -157,36 +185,30 @@ fn serve(shared: &Shared, stream: &UnixStream) {
             tracing::error!("invalid request on the cache socket; closing the connection");
             return;
         };
-        let is_single = matches!(request, Request::Fetch { .. }) && bypass::is_allowed(&bytes);
-        let (errno, answer) = match request {
+        let (errno, page) = match request {
             Request::Prefetch { name, first, count } => {
-                look_ahead(shared, &name, first..first.saturating_add(count));
+                shared.prefetcher.request(&name, first..first.saturating_add(count), None);
                 continue;
             }
             Request::Fetch { name, first, count, hint } => {
-                let missed = (name, first..first.saturating_add(count));
-                match miss(shared, &mut scans, missed, hint, is_single) {
-                    Ok(page @ Answer::Page(_)) => (bypass::PAGE_FOLLOWS, page),
-                    Ok(answer) => (0, answer),
-                    Err(errno) => (errno, Answer::Done),
+                let accepts = Accepts::of(&bytes);
+                if accepts == Accepts::Channel && connection.offer_channel().is_err() {
+                    return;
+                }
+                let missed = first..first.saturating_add(count);
+                match miss(shared, &connection, (name, missed), hint, accepts) {
+                    Ok(Some(page)) => (PAGE_FOLLOWS, page),
+                    Ok(None) => (0, Bytes::new()),
+                    Err(errno) => (errno, Bytes::new()),
                 }
             }
-            other => ((shared.office)(other), Answer::Done),
+            other => ((shared.office)(other), Bytes::new()),
         };
         if shared.stopping.load(SeqCst) {
             return; // it may have failed only because of that
         }
-        let page = if let Answer::Page(page) = &answer { &page[..] } else { &[] };
-        let sent = if is_single {
-            connection.reply_to_miss(errno, page)
-        } else {
-            connection.reply(errno, page)
-        };
-        if sent.is_err() {
+        if connection.reply(errno, &page).is_err() {
             return;
-        }
-        if let Answer::ThenFetch((name, blocks)) = answer {
-            look_ahead(shared, &name, blocks);
         }
     }
 }
@@ -214,50 +236,44 @@ fn serve_space(
     connection.reply(errno, &page)
 }
 
-/// Makes missed blocks present, or passes a single one on.
+/// Makes missed blocks present or puts them into the ring, or returns the page of a single one.
 fn miss(
     shared: &Shared,
-    scans: &mut Scans,
-    (name, missed): Chunk,
+    connection: &Connection<'_>,
+    (name, missed): (SegmentName, Range<u32>),
     hint: u32,
-    may_bypass: bool,
-) -> Result<Answer, i32> {
-    let (filler, first) = (&shared.filler, missed.start);
-    let Some(local) = filler.open_at(&name, first)? else { return Ok(Answer::Done) };
-    if let Some(plan) = scans.note(&name, missed.clone(), hint, filler.window_max())
-        && !filler.is_overfull()
-    {
-        look_ahead(shared, &name, plan.later);
-        filler.fetch_chunk(&local, plan.now);
-        return filler.fetch_into(&local, missed).map(|()| Answer::Done);
-    }
-    if may_bypass && let Some(page) = filler.bypass(&local, first)? {
-        return Ok(Answer::Page(page));
-    }
-    filler.fetch_into(&local, missed)?;
-    let (chunk, state) = (read_ahead::chunk_of(first), |block| local.map.state(block));
-    let is_wanted = read_ahead::is_dense(first, |block| state(block).is_referenced())
-        && chunk.clone().any(|block| state(block).is_absent())
-        && filler.has_room(&local);
-    Ok(if is_wanted { Answer::ThenFetch((name, chunk)) } else { Answer::Done })
-}
-
-fn look_ahead(shared: &Shared, name: &SegmentName, blocks: Range<u32>) {
-    let blocks = blocks.start..blocks.end.min(seam::BLOCKS_PER_SEGMENT);
-    // A full queue drops the guess.
-    let mut chunks = read_ahead::chunks(blocks);
-    if chunks.any(|chunk| shared.ahead.try_send((*name, chunk)).is_err()) {
-        tracing::trace!("read-ahead dropped");
-    }
-}
-
-fn fetch_ahead(filler: &Filler, chunks: &Mutex<Receiver<Chunk>>) {
-    loop {
-        let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(KEPT_FOR);
-        match next {
-            Ok((name, blocks)) => filler.prefetch(&name, blocks.start, blocks.end - blocks.start),
-            Err(RecvTimeoutError::Timeout) => filler.close_old_files(),
-            Err(RecvTimeoutError::Disconnected) => return,
+    accepts: Accepts,
+) -> Result<Option<Bytes>, i32> {
+    let Shared { filler, prefetcher, .. } = shared;
+    let Some(local) = filler.open_at(&name, missed.start)? else { return Ok(None) };
+    let stream = connection.stream().filter(|_| accepts == Accepts::Channel);
+    let streaming = stream.filter(|_| filler.is_nearly_full());
+    let window_max = streaming.map_or_else(|| filler.window_max(), Stream::window_max);
+    let mut scans = connection.scans.lock().unwrap_or_else(PoisonError::into_inner);
+    let plan = scans.note(&name, missed.clone(), hint, window_max);
+    drop(scans);
+    match (plan, stream) {
+        (Some(plan), Some(stream)) => {
+            prefetcher.request(&name, plan.later, Some(stream));
+            let wanted = plan.now.start..plan.now.end.max(missed.end);
+            if filler.fetch_for_scan(&local, (wanted, missed.clone()), stream) {
+                return Ok(None);
+            }
         }
+        (Some(plan), None) if !filler.is_overfull() => {
+            prefetcher.request(&name, plan.later, None);
+            filler.fetch_chunk(&local, plan.now);
+            return filler.fetch_into(&local, missed).map(|()| None);
+        }
+        _ => {}
     }
+    if accepts >= Accepts::Page
+        && missed.len() == 1
+        && let Some(page) = filler.bypass(&local, missed.start)?
+    {
+        return Ok(Some(page));
+    }
+    filler.fetch_into(&local, missed.clone())?;
+    prefetcher.complete_chunk(filler, &local, missed.start);
+    Ok(None)
 }

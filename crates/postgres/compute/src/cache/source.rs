@@ -50,6 +50,10 @@ pub trait PageSource: Send + Sync {
         fork: Fork,
         blocks: &[u32],
     ) -> Result<Vec<Option<Lsn>>, FetchError>;
+
+    /// Does to pages that were read from the nodes directly what [`PageSource::pages`] does to its own.
+    #[doc(hidden)]
+    fn complete(&self, _fork: Fork, _blocks: &[u32], _pages: &mut [Option<Bytes>]) {}
 }
 
 /// What eviction must know of the log (rule R4).

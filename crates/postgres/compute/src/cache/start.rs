@@ -75,7 +75,8 @@ impl Cache {
         } else {
             evictor
         };
-        let server = Server::start(config.instance, config.board, Arc::clone(&filler), office)
+        let sources = (Arc::clone(&filler), Some(Arc::clone(&source)));
+        let server = Server::start_with_loops(config.instance, config.board, sources, office)
             .context("cannot serve PostgreSQL's processes")?;
         let stop = Arc::new(AtomicBool::new(false));
         let told = Arc::clone(&stop);

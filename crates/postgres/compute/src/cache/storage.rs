@@ -50,10 +50,23 @@ pub trait VolumeView: Send + Sync {
 
     /// How to read from a group now.
     fn route(&self, group: GroupId) -> Route;
+
+    /// [`VolumeView::group_of`] for an event loop. A view that may wait for storage there gives `None` instead.
+    #[doc(hidden)]
+    fn known_group(&self, rel: Rel, fork: Fork, block: u32) -> Option<GroupId> {
+        self.group_of(rel, fork, block).ok()?
+    }
+
+    /// The same for [`VolumeView::route`].
+    #[doc(hidden)]
+    fn known_route(&self, group: GroupId) -> Option<Route> {
+        Some(self.route(group))
+    }
 }
 
 /// See the module's description.
 pub struct StorageReader {
+    party: Party,
     view: Arc<dyn VolumeView>,
     stats: Arc<CacheStats>,
     nodes: HedgedReader,
@@ -70,8 +83,22 @@ impl StorageReader {
     #[must_use]
     pub fn new(party: Party, view: Arc<dyn VolumeView>, stats: Arc<CacheStats>) -> StorageReader {
         let counted = Arc::clone(&stats);
-        let nodes = HedgedReader::new(party, move || CacheStats::add(&counted.hedged, 1));
-        StorageReader { view, stats, nodes }
+        let nodes = HedgedReader::new(party.clone(), move || CacheStats::add(&counted.hedged, 1));
+        let nodes = nodes.with_engine(Arc::new(redo::Postgres));
+        StorageReader { party, view, stats, nodes }
+    }
+
+    pub(super) fn party(&self) -> &Party {
+        &self.party
+    }
+
+    pub(super) fn view(&self) -> &dyn VolumeView {
+        &*self.view
+    }
+
+    /// Counts requests that an event loop has sent to a second node.
+    pub(super) fn count_hedges(&self, count: u64) {
+        CacheStats::add(&self.stats.hedged, count);
     }
 
     fn ask<T>(
@@ -171,6 +198,11 @@ impl PageSource for StorageReader {
                 *page = placeholder;
             }
         }
+        self.complete(fork, blocks, &mut pages);
+        Ok(pages)
+    }
+
+    fn complete(&self, _: Fork, blocks: &[u32], pages: &mut [Option<Bytes>]) {
         if self.view.has_checksums() {
             // D122: no record contains a page's checksum.
             for (page, block) in pages.iter_mut().zip(blocks) {
@@ -180,7 +212,6 @@ impl PageSource for StorageReader {
                 *page = content.freeze();
             }
         }
-        Ok(pages)
     }
 
     fn versions(

@@ -108,6 +108,19 @@ impl Whereabouts {
         SegmentId { volume: self.volume, group }
     }
 
+    fn route_of(&self, group: GroupId, standing: Standing) -> Route {
+        let groups = self.members.read().unwrap_or_else(PoisonError::into_inner);
+        let members = groups.get(&group).map_or(&[][..], Vec::as_slice);
+        let address = |node| members.iter().find(|(member, _)| *member == node).cloned();
+        Route {
+            // The log's archive asks as of later.
+            read_point: standing.through.min(self.replayed()),
+            complete_to: standing.complete_to,
+            readers: standing.readers.into_iter().filter_map(address).collect(),
+            suspects: Vec::new(),
+        }
+    }
+
     /// Where to read the catalog.
     ///
     /// # Errors
@@ -134,16 +147,11 @@ impl VolumeView for Whereabouts {
             tracing::debug!(%group, why, "no complete member to read from");
             Standing::default() // without readers: the read fails, and is tried again
         });
-        let groups = self.members.read().unwrap_or_else(PoisonError::into_inner);
-        let members = groups.get(&group).map_or(&[][..], Vec::as_slice);
-        let address = |node| members.iter().find(|(member, _)| *member == node).cloned();
-        Route {
-            // The log's archive asks as of later.
-            read_point: standing.through.min(self.replayed()),
-            complete_to: standing.complete_to,
-            readers: standing.readers.into_iter().filter_map(address).collect(),
-            suspects: Vec::new(),
-        }
+        self.route_of(group, standing)
+    }
+
+    fn known_route(&self, group: GroupId) -> Option<Route> {
+        Some(self.route_of(group, self.standings.known(group, Lsn(self.floor.load(SeqCst)))?))
     }
 }
 
@@ -216,5 +224,13 @@ impl VolumeView for ReplicaView {
 
     fn route(&self, group: GroupId) -> Route {
         self.whereabouts.route(group)
+    }
+
+    fn known_group(&self, rel: Rel, fork: Fork, block: u32) -> Option<GroupId> {
+        self.remembered(rel, fork, block)
+    }
+
+    fn known_route(&self, group: GroupId) -> Option<Route> {
+        self.whereabouts.known_route(group)
     }
 }

@@ -68,8 +68,7 @@ impl Standings {
             Arc::clone(known.entry(segment.group).or_default())
         };
         let mut standing = place.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = standing.found.is_some_and(|at| at.elapsed() < FRESH_FOR);
-        if !fresh || standing.through < wanted {
+        if !is_usable(&standing, wanted) {
             let through = now();
             let reports = self.ask(segment, members);
             let found = reports.newest_standing().map_err(|count| {
@@ -82,6 +81,15 @@ impl Standings {
             *standing = Standing { through, found: Some(Instant::now()), ..found };
         }
         Ok(standing.clone())
+    }
+
+    /// [`Standings::of`], if that needs neither a request nor a wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known(&self, group: GroupId, wanted: Lsn) -> Option<Standing> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let standing = known.get(&group)?.try_lock().ok()?;
+        is_usable(&standing, wanted).then(|| standing.clone())
     }
 
     /// Asks all members at once; answers until there are enough.
@@ -147,6 +155,10 @@ impl Standings {
             }
         }
     }
+}
+
+fn is_usable(standing: &Standing, wanted: Lsn) -> bool {
+    standing.found.is_some_and(|at| at.elapsed() < FRESH_FOR) && standing.through >= wanted
 }
 
 /// How long a survey with these reports goes on (rule D251). Three reports may name a single complete member, and each

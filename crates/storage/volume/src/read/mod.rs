@@ -1,4 +1,4 @@
-//! Reading: [`pages`] by key, a [`scan`] of a key range, and records of the [`log`], recent or [`held`]. A reader that is not the
+//! Reading: [`pages`] by key (`packed` for scans, `pipeline` for many single ones), a [`scan`] of a key range, and records of the [`log`], recent or [`held`]. A reader that is not the
 //! writer learns which members to ask from their `reports`, which [`completeness`] collects and caches.
 
 mod clients;
@@ -9,7 +9,10 @@ mod hedging;
 pub mod held;
 mod late_nodes;
 pub mod log;
+mod packed;
 pub mod pages;
+#[doc(hidden)]
+pub mod pipeline;
 mod pool;
 mod race;
 mod reports;

@@ -10,15 +10,16 @@ use bytes::Bytes;
 use link::{LinkError, Party};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use types::unbuildable::is_marker;
-use types::{Lsn, NodeId, PageKey, SegmentId};
-use wire::{Message, PageAnswer};
+use types::{Engine, Lsn, NodeId, PageKey, SegmentId};
+use wire::{Extension, Message, PageAnswer};
 
 use super::hedging::Paces;
 use super::late_nodes;
-use super::pool::{Had, Pool, Sent};
+use super::packed::{self, Found, page_of};
+use super::pool::{Had, Idle, Pool, Sent};
 
 /// Longest time for one request, all members together.
-const DEADLINE: Duration = Duration::from_secs(5);
+pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 /// How long several are waited for at once before those without a connection are looked at again.
 const TURN: Duration = Duration::from_millis(4);
 /// Reading what has come.
@@ -42,12 +43,20 @@ pub struct Route {
     pub suspects: Vec<NodeId>,
 }
 
+impl Route {
+    pub(super) fn read_pages(&self, segment: SegmentId, keys: Vec<PageKey>) -> Message {
+        let Route { read_point, complete_to, .. } = *self;
+        Message::ReadPages { segment, read_point, complete_to, keys }
+    }
+}
+
 /// Reads pages by key; shared by threads.
 pub struct HedgedReader {
     pool: Arc<Pool>,
     paces: Mutex<Paces>,
     bulk_paces: Mutex<Paces>,
     on_hedge: Box<dyn Fn() + Send + Sync>,
+    engine: Option<Arc<dyn Engine>>,
 }
 
 impl std::fmt::Debug for HedgedReader {
@@ -70,6 +79,8 @@ struct Asking<'a> {
     reader: &'a HedgedReader,
     paces: &'a Mutex<Paces>,
     message: Message,
+    /// What is sent instead to a node that knows it.
+    packed: Option<Message>,
     /// Members not asked yet, the next one last.
     waiting: Vec<(NodeId, String)>,
     attempts: Vec<Attempt>,
@@ -109,7 +120,7 @@ impl Asking<'_> {
         match had {
             Had::Making => self.attempts.push(attempt),
             Had::Failed(why) => self.failed(&attempt, &why),
-            Had::Idle(idle) => match idle.send(&self.message) {
+            Had::Idle(idle) => match self.send(idle) {
                 Ok(sent) => {
                     (attempt.sent, attempt.since) = (Some(sent), Instant::now());
                     self.attempts.push(attempt);
@@ -127,6 +138,11 @@ impl Asking<'_> {
         }
     }
 
+    fn send(&self, idle: Idle) -> Result<Sent, LinkError> {
+        let packed = self.packed.as_ref().filter(|_| idle.has_extensions());
+        idle.send(packed.unwrap_or(&self.message))
+    }
+
     fn failed(&mut self, attempt: &Attempt, why: &str) {
         self.reasons.push(format!("{}: {why}", attempt.node));
         let waited = attempt.since.elapsed();
@@ -134,7 +150,7 @@ impl Asking<'_> {
     }
 
     /// Listens to those that are asked until one more is to be; the first acceptable answer.
-    fn hear(&mut self, accept: &dyn Fn(&Message) -> Result<(), String>) -> Option<Message> {
+    fn hear<T>(&mut self, accept: &dyn Fn(Message) -> Result<T, String>) -> Option<T> {
         for attempt in
             self.attempts.extract_if(.., |attempt| attempt.sent.is_none()).collect::<Vec<_>>()
         {
@@ -168,15 +184,15 @@ impl Asking<'_> {
         None
     }
 
-    fn done(
+    fn done<T>(
         &mut self,
         attempt: Attempt,
         outcome: Result<Option<Message>, LinkError>,
-        accept: &dyn Fn(&Message) -> Result<(), String>,
-    ) -> Option<Message> {
+        accept: &dyn Fn(Message) -> Result<T, String>,
+    ) -> Option<T> {
         let judged = match outcome {
             Ok(Some(Message::Refused(refusal))) => Err(refusal.to_string()),
-            Ok(Some(answer)) => accept(&answer).map(|()| answer),
+            Ok(Some(answer)) => accept(answer),
             Ok(None) => return None,
             Err(error) => {
                 self.failed(&attempt, &error.to_string());
@@ -243,7 +259,15 @@ impl HedgedReader {
             paces: Mutex::new(Paces::new()),
             bulk_paces: Mutex::new(Paces::new()),
             on_hedge: Box::new(on_hedge),
+            engine: None,
         }
+    }
+
+    /// With the volume's engine, a read of many pages gets unchanged ones in their compressed blocks (rule D330).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_engine(self, engine: Arc<dyn Engine>) -> HedgedReader {
+        HedgedReader { engine: Some(engine), ..self }
     }
 
     /// The pages, in the order of their keys; `None` where a page does not exist. For one that no member which answers
@@ -257,13 +281,52 @@ impl HedgedReader {
         route: &Route,
         keys: &[PageKey],
     ) -> Result<Vec<Option<Bytes>>, String> {
-        let Route { read_point, complete_to, .. } = *route;
-        let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.to_vec() };
-        let pages = self.ask(route, message, keys.len(), &pages_in)?;
+        let pages = match self.engine.as_deref().filter(|_| keys.len() > FEW_KEYS) {
+            Some(engine) => self.packed_pages(engine, segment, route, keys)?,
+            None => self.built_pages(segment, route, keys)?,
+        };
         if keys.iter().zip(&pages).any(|(key, page)| is_unbuilt(key, page.as_ref())) {
             return Ok(self.ask_others(segment, route, keys, pages));
         }
         Ok(pages)
+    }
+
+    fn built_pages(
+        &self,
+        segment: SegmentId,
+        route: &Route,
+        keys: &[PageKey],
+    ) -> Result<Vec<Option<Bytes>>, String> {
+        self.ask(route, (route.read_pages(segment, keys.to_vec()), None), keys.len(), &pages_in)
+    }
+
+    /// Lets the node send compressed blocks, and asks again for the pages that cannot be built from them.
+    fn packed_pages(
+        &self,
+        engine: &dyn Engine,
+        segment: SegmentId,
+        route: &Route,
+        keys: &[PageKey],
+    ) -> Result<Vec<Option<Bytes>>, String> {
+        let Route { read_point, complete_to, .. } = *route;
+        let request =
+            Extension::ReadPacked { segment, read_point, complete_to, keys: keys.to_vec() };
+        let messages = (route.read_pages(segment, keys.to_vec()), Some(request.into()));
+        let open = |answer| packed::pages_in(answer, engine, (keys, read_point));
+        let found = self.ask(route, messages, keys.len(), &open)?;
+        let unbuilt = keys.iter().zip(&found).filter(|(_, found)| **found == Found::Unbuilt);
+        let unbuilt: Vec<PageKey> = unbuilt.map(|(key, _)| *key).collect();
+        let built = if unbuilt.is_empty() {
+            Vec::new()
+        } else {
+            self.built_pages(segment, route, &unbuilt)?
+        };
+        let mut built = built.into_iter();
+        let page = |found| match found {
+            Found::Page(page) => page,
+            Found::Unbuilt => built.next().flatten(),
+        };
+        Ok(found.into_iter().map(page).collect())
     }
 
     /// Replaces markers with the pages of any member that can build them: it may run a later release.
@@ -279,8 +342,8 @@ impl HedgedReader {
         let (places, keys): (Vec<usize>, Vec<PageKey>) =
             unbuilt.map(|(at, (key, _))| (at, *key)).unzip();
         let pages = RefCell::new(pages);
-        let take_built = |answer: &Message| {
-            let Message::Pages(answers) = answer else {
+        let take_built = |answer: Message| {
+            let Message::Pages(answers) = &answer else {
                 return Err("the answer is not pages".to_owned());
             };
             let (mut pages, mut built) = (pages.borrow_mut(), Vec::new());
@@ -295,10 +358,9 @@ impl HedgedReader {
             }
             Ok(built)
         };
-        let Route { read_point, complete_to, .. } = *route;
-        let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.clone() };
+        let message = route.read_pages(segment, keys.clone());
         // It fails if a marker is left, which is the answer then.
-        drop(self.ask(route, message, keys.len(), &take_built));
+        drop(self.ask(route, (message, None), keys.len(), &take_built));
         pages.into_inner()
     }
 
@@ -315,8 +377,8 @@ impl HedgedReader {
         let Route { read_point, complete_to, .. } = *route;
         let message =
             Message::ReadVersions { segment, read_point, complete_to, keys: keys.to_vec() };
-        self.ask(route, message, keys.len(), &|answer| match answer {
-            Message::Versions(versions) => Ok(versions.clone()),
+        self.ask(route, (message, None), keys.len(), &|answer| match answer {
+            Message::Versions(versions) => Ok(versions),
             _ => Err("the answer is not versions".to_owned()),
         })
     }
@@ -331,13 +393,13 @@ impl HedgedReader {
     fn ask<T>(
         &self,
         route: &Route,
-        message: Message,
+        (message, packed): (Message, Option<Message>),
         keys: usize,
-        values: &dyn Fn(&Message) -> Result<Vec<T>, String>,
+        values: &dyn Fn(Message) -> Result<Vec<T>, String>,
     ) -> Result<Vec<T>, String> {
-        let accept = |answer: &Message| match values(answer)?.len() {
-            count if count == keys => Ok(()),
-            count => Err(format!("{count} answers for {keys} keys")),
+        let accept = |answer| match values(answer)? {
+            values if values.len() == keys => Ok(values),
+            values => Err(format!("{} answers for {keys} keys", values.len())),
         };
         let began = Instant::now();
         let (paces, late_min) = match keys > FEW_KEYS {
@@ -350,6 +412,7 @@ impl HedgedReader {
             reader: self,
             paces,
             message,
+            packed,
             waiting,
             attempts: Vec::new(),
             reasons: Vec::new(),
@@ -368,7 +431,7 @@ impl HedgedReader {
         if let Some(first) = first {
             lock(paces).ended(first);
         }
-        answer.map_or_else(|| Err(asking.reasons()), |answer| values(&answer))
+        answer.ok_or_else(|| asking.reasons())
     }
 }
 
@@ -395,14 +458,9 @@ fn is_unbuilt(key: &PageKey, page: Option<&Bytes>) -> bool {
 }
 
 /// The pages of an answer, which has all of them or is none.
-fn pages_in(answer: &Message) -> Result<Vec<Option<Bytes>>, String> {
+fn pages_in(answer: Message) -> Result<Vec<Option<Bytes>>, String> {
     let Message::Pages(answers) = answer else {
         return Err("the answer is not pages".to_owned());
     };
-    let page = |answer: &PageAnswer| match answer {
-        PageAnswer::Absent => Ok(None),
-        PageAnswer::Page { bytes, .. } => Ok(Some(bytes.clone())),
-        PageAnswer::Failed(refusal) => Err(refusal.to_string()),
-    };
-    answers.iter().map(page).collect()
+    answers.into_iter().map(page_of).collect()
 }

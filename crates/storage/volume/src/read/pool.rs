@@ -136,6 +136,11 @@ pub(super) struct Sent {
 }
 
 impl Idle {
+    /// Whether the node knows [`wire::Extension`].
+    pub(super) fn has_extensions(&self) -> bool {
+        self.client.version() >= wire::version::EXTENSION_VERSION
+    }
+
     pub(super) fn send(mut self, message: &Message) -> Result<Sent, LinkError> {
         let request = self.client.send(message)?;
         self.owed += 1;

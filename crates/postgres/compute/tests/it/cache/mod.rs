@@ -4,9 +4,12 @@
 #[path = "../../../../shim/tests/it/common/mod.rs"]
 #[allow(dead_code, reason = "each test program uses its part")]
 mod common;
+mod event_loop;
 mod evict;
 mod fill;
 mod postgres;
+mod process;
 mod read_ahead;
 mod storage;
+mod streams;
 mod world;

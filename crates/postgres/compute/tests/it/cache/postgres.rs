@@ -132,7 +132,8 @@ fn postgresql_does_not_notice_that_its_pages_come_and_go() {
             blocks
         });
         run(world.client("pgbench").args(["-n", "-c", "4", "-T", "4", "postgres"]));
-        for _ in 0..3 {
+        // Only a part of each scan enters the cache.
+        for _ in 0..12 {
             world.psql("select count(*) from pgbench_accounts where abalance > 0");
         }
         stop.store(true, SeqCst);

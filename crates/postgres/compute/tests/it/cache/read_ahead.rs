@@ -1,25 +1,24 @@
 //! Many blocks at once: scans, dense chunks, blocks that are passed on, runs that a write interrupts, and files that are kept open.
 
 use std::io::{Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use compute::cache::{CacheStats, Server};
-use seam::mailbox::Mailbox;
-use seam::{Map, Reply, Request, bypass};
+use seam::bypass::{Accepts, PAGE_FOLLOWS};
+use seam::{Map, Reply, Request};
 
 use super::world::{BLOCK, NAME, World, page};
 
 /// A file that is absent, and whose blocks in storage each have their own LSN.
-fn stored(blocks: u32) -> World {
+pub(super) fn stored(blocks: u32) -> World {
     let world = World::absent(blocks);
     (0..blocks).for_each(|block| world.memory.store(block, 100, &page(u64::from(block) + 100)));
     world
 }
 
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub(super) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
         assert!(begun.elapsed() < Duration::from_secs(120), "waited in vain until {what}");
@@ -27,10 +26,9 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Reads blocks as a backend does.
+/// Reads blocks as a backend with the library of release 0.3.0 does.
 struct Backend {
     stream: UnixStream,
-    mailbox: Option<Mailbox>,
     map: Map,
     _server: Server,
 }
@@ -39,7 +37,7 @@ impl Backend {
     fn of(world: &World) -> Backend {
         let server = Server::start(world.instance, world.board, world.filler(), Box::new(|_| 0));
         let stream = UnixStream::connect(world.instance.socket().as_str()).expect("connected");
-        Backend { stream, mailbox: None, map: world.map(), _server: server.expect("started") }
+        Backend { stream, map: world.map(), _server: server.expect("started") }
     }
 
     fn read(&mut self, first: u32) {
@@ -58,30 +56,16 @@ impl Backend {
 
     /// The page, if it is sent instead of being cached.
     fn ask_for_page(&mut self, block: u32) -> Option<Vec<u8>> {
-        let (socket, mut page) = (self.stream.as_raw_fd(), vec![0; BLOCK]);
-        match bypass::exchange(socket, &mut self.mailbox, &bypass::request(&NAME, block), &mut page)
-        {
-            Ok(0) => return None,
-            errno => assert_eq!(errno, Ok(bypass::PAGE_FOLLOWS)),
+        self.stream.write_all(&Accepts::Page.request(&NAME, &(block..block + 1))).expect("sent");
+        let (mut bytes, mut page) = ([0; Reply::SIZE], vec![0; BLOCK]);
+        self.stream.read_exact(&mut bytes).expect("answered");
+        match Reply::decode(&bytes).expect("a reply").errno {
+            0 => return None,
+            errno => assert_eq!(errno, PAGE_FOLLOWS),
         }
+        self.stream.read_exact(&mut page).expect("the page");
         Some(page)
     }
-}
-
-#[test]
-fn pages_come_through_a_mailbox_between_pauses_and_other_requests() {
-    let world = stored(4000);
-    let mut backend = Backend::of(&world);
-    for block in (1..2000).rev().map(|half| half * 2) {
-        assert_eq!(backend.ask_for_page(block), Some(page(u64::from(block) + 100)));
-        if block % 14 == 0 {
-            backend.mailbox.iter_mut().for_each(Mailbox::close);
-            backend.read(block);
-        } else if block % 200 == 0 {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-    assert!(backend.mailbox.is_some());
 }
 
 #[test]

@@ -16,7 +16,7 @@ use wire::{Decoder, Frame, Message, PageAnswer, Refusal, Speaker, Welcome, frame
 const REL: Rel = Rel { tablespace: 1663, database: 5, relation: 16384 };
 
 #[derive(Clone, Copy)]
-enum Manner {
+pub(super) enum Manner {
     Prompt,
     Refuses,
     Dawdles(u64),
@@ -30,22 +30,25 @@ enum Manner {
 }
 
 /// A node that answers every page with its own number, in its manner.
-struct Node {
+pub(super) struct Node {
     id: NodeId,
     address: String,
-    asked: Arc<AtomicU64>,
+    pub(super) asked: Arc<AtomicU64>,
+    pub(super) connections: Arc<AtomicU64>,
 }
 
-fn node(number: u8, manner: Manner) -> Node {
+pub(super) fn node(number: u8, manner: Manner) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").expect("port");
     let address = listener.local_addr().expect("bound").to_string();
     let id: NodeId = format!("n{number}").parse().expect("name");
     let asked = Arc::new(AtomicU64::new(0));
-    let counter = Arc::clone(&asked);
+    let connections = Arc::new(AtomicU64::new(0));
+    let (counter, accepted) = (Arc::clone(&asked), Arc::clone(&connections));
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.expect("connection");
             let counter = Arc::clone(&counter);
+            accepted.fetch_add(1, SeqCst);
             std::thread::spawn(move || {
                 let mut decoder = Decoder::new();
                 let mut bytes = [0; 4096];
@@ -79,7 +82,7 @@ fn node(number: u8, manner: Manner) -> Node {
             });
         }
     });
-    Node { id, address, asked }
+    Node { id, address, asked, connections }
 }
 
 fn answer(number: u8, manner: Manner, message: &Message) -> Option<Message> {
@@ -116,7 +119,11 @@ fn content(number: u8, manner: Manner, key: &PageKey) -> Vec<u8> {
         let error = EngineError { key: String::new(), span: Span::ZERO, what: "a defect".into() };
         return Marker::of(key, &error).summary();
     }
-    vec![number; 8]
+    // The node's number, and the block's.
+    let Some(Key::Block(.., block)) = Key::decode(key) else { return Vec::new() };
+    let mut page = vec![number; 8192];
+    page[100..104].copy_from_slice(&block.to_le_bytes());
+    page
 }
 
 /// Blocks below 1000 in group 0, below 2000 in group 1, none above.
@@ -146,7 +153,7 @@ fn party() -> Party {
     }
 }
 
-fn reader(groups: &[&[&Node]]) -> (StorageReader, Arc<CacheStats>) {
+pub(super) fn reader(groups: &[&[&Node]]) -> (StorageReader, Arc<CacheStats>) {
     reader_suspecting(groups, &[])
 }
 
@@ -180,8 +187,9 @@ fn each_group_is_asked_for_its_blocks_and_answers_keep_their_order() {
 fn a_refusal_or_a_dead_node_means_the_next_one_and_is_remembered() {
     let (refuses, prompt) = (node(1, Manner::Refuses), node(2, Manner::Prompt));
     let gone = TcpListener::bind("127.0.0.1:0").expect("port").local_addr().expect("bound");
+    let (asked, connections) = Default::default();
     let dead =
-        Node { id: "n3".parse().expect("name"), address: gone.to_string(), asked: Arc::default() };
+        Node { id: "n3".parse().expect("name"), address: gone.to_string(), asked, connections };
     let (reader, _) = reader(&[&[&dead, &refuses, &prompt]]);
     let began = Instant::now();
     assert_eq!(read(&reader, &[1]), [Some(2)]);
