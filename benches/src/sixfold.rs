@@ -45,11 +45,19 @@ impl Sixfold {
     /// # Errors
     /// As [`Sixfold::up`].
     pub fn with_defaults(binary: Option<&Path>, arguments: &[&str]) -> Result<Sixfold> {
+        let sizes = ["--set", "shared_buffers=128MB", "--set", "max_wal_size=1GB"];
+        Sixfold::with_backup(binary, &[&sizes, arguments].concat())
+    }
+
+    /// A cluster that is backed up to a directory.
+    ///
+    /// # Errors
+    /// As [`Sixfold::up`].
+    pub fn with_backup(binary: Option<&Path>, arguments: &[&str]) -> Result<Sixfold> {
         let backup = tempfile::Builder::new().prefix("sixfold-backup-").tempdir()?;
         open_to_everyone(backup.path())?;
         let url = format!("file://{}", backup.path().display());
-        let sizes = ["--set", "shared_buffers=128MB", "--set", "max_wal_size=1GB"];
-        let arguments = [&["--backup", &url][..], &sizes, arguments].concat();
+        let arguments = [&["--backup", &url][..], arguments].concat();
         let mut cluster = Sixfold::up_with(binary, &arguments, &[])?;
         cluster.backup = Some(backup);
         Ok(cluster)

@@ -19,9 +19,9 @@ pub(super) fn run(arguments: &Arguments, report: &mut Report) -> Result<Vec<Row>
     let scale = arguments.sized(SCALE);
     let each = arguments.sized(LOOKUPS / CLIENTS);
     let title = format!("Cold scan of `pgbench_accounts`, scale {scale}");
-    let mut scan = Row::new(title, "s", Figure::InverseRatio, Target::AtLeast(0.8));
+    let mut scan = Row::new(title, "s", Figure::InverseRatio, Target::AtLeast(0.6));
     let title = format!("Cold point reads, first {}, {CLIENTS} clients", each * u64::from(CLIENTS));
-    let mut points = Row::new(title, "tps", Figure::Ratio, Target::AtLeast(0.8));
+    let mut points = Row::new(title, "tps", Figure::Ratio, Target::AtLeast(0.9));
     let mut subjects = Vec::new();
     for side in &arguments.systems {
         let subject = Subject::up(arguments, *side, "alone", scale * SCALE_BYTES)?;

@@ -21,7 +21,7 @@ pub(super) fn run(arguments: &Arguments, report: &mut Report) -> Result<Vec<Row>
     let scale = arguments.sized(SCALE);
     let row = |title: &str, unit, figure, target| Row::new(title.to_owned(), unit, figure, target);
     let title = format!("`pgbench -i -s {scale}` with backup and a replica");
-    let mut time = row(&title, "s", Figure::Ratio, Target::AtMost(1.2));
+    let mut time = row(&title, "s", Figure::Ratio, Target::AtMost(1.1));
     let mut worst =
         row("Slowest one-row commit during it", "s", Figure::Ratio, Target::AtMost(1.0));
     let title = format!("tpcb-like right after it, {CLIENTS} clients");

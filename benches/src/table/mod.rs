@@ -1,10 +1,11 @@
 //! `table`, the default: Sixfold through its router beside a stock primary with two standbys and `ANY 1`.
 //!
-//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`load`], [`cold`] and [`misses`] (the measurements),
+//! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`costs`], [`load`], [`cold`] and [`misses`] (the measurements),
 //! [`row`] (ratios, targets and Markdown), [`plot`].
 
 mod bulk;
 mod cold;
+mod costs;
 mod load;
 mod misses;
 mod oltp;
@@ -51,7 +52,7 @@ pub struct Arguments {
     /// Repetitions of the tpcb and select rows; the table shows medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Repetitions of the bulk, cold and load rows.
+    /// Repetitions of the bulk, costs, cold and load rows.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     bulk_rounds: u32,
     /// Seconds between the bulk work and the measurement of disk use.
@@ -85,6 +86,8 @@ enum Rows {
     Select,
     /// Load, insert and update, with the nodes' memory and disk use.
     Bulk,
+    /// The CPU time of bulk work, with and without backup and a replica. It needs both systems.
+    Costs,
     /// A scan and point reads after a restart with empty caches.
     Cold,
     /// Lookups in seven times as much data as the cache holds.
@@ -170,6 +173,12 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if arguments.wants(Rows::Bulk) {
         rows.extend(bulk::run(arguments, report).context("bulk rows")?);
     }
+    let mut per_gigabyte = String::new();
+    if arguments.wants(Rows::Costs) && arguments.systems.len() > 1 {
+        let (costs, table) = costs::run(arguments, report).context("rows of CPU costs")?;
+        rows.extend(costs);
+        per_gigabyte = table + "\n";
+    }
     if arguments.wants(Rows::Cold) {
         rows.extend(cold::run(arguments, report).context("cold rows")?);
     }
@@ -185,7 +194,7 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if arguments.wants(Rows::Failover) && arguments.systems.contains(&Side::Sixfold) {
         rows.push(failover(arguments, report).context("the failover row")?);
     }
-    let text = format!("{}\n{}.\n", row::markdown(&rows), arguments.summary());
+    let text = format!("{}\n{per_gigabyte}{}.\n", row::markdown(&rows), arguments.summary());
     eprintln!("\n{text}");
     let table = arguments.files.table("table");
     report.write_text(&table, &text)?;

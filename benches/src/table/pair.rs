@@ -35,10 +35,21 @@ enum Server {
 }
 
 /// CPU seconds so far.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
-    compute: f64,
-    storage: f64,
+    pub compute: f64,
+    pub storage: f64,
+}
+
+impl Usage {
+    /// Rounded to the clock's hundredths.
+    pub fn since(self, before: Usage) -> Usage {
+        let rounded = |seconds: f64| (seconds * 100.0).round() / 100.0;
+        Usage {
+            compute: rounded(self.compute - before.compute),
+            storage: rounded(self.storage - before.storage),
+        }
+    }
 }
 
 impl Subject {
@@ -91,6 +102,18 @@ impl Subject {
         Ok(Subject { side, server, sslmode: arguments.sslmode })
     }
 
+    /// Starts Sixfold with the sizes of [`Subject::up`], backup, and so many replicas.
+    pub fn with_backup(arguments: &Arguments, replicas: u32) -> Result<Subject> {
+        eprintln!("starting sixfold ...");
+        let (replicas, latency) =
+            (replicas.to_string(), format!("{}us", arguments.az_latency.as_micros()));
+        let mut options = vec!["--replicas", &replicas, "--az-latency", &latency];
+        options.extend(["--set", "max_wal_size=4GB", "--cache-size", "32GB"]);
+        options.extend(arguments.dev_arg.iter().map(String::as_str));
+        let server = Server::Sixfold(Sixfold::with_backup(arguments.files.sixfold(), &options)?);
+        Ok(Subject { side: Side::Sixfold, server, sslmode: arguments.sslmode })
+    }
+
     pub fn node_peak_megabytes(&self) -> Result<f64> {
         cpu::peak_megabytes(&self.system().storage_pids()?)
     }
@@ -141,20 +164,22 @@ impl Subject {
 
     /// A measurement's JSON line, with the CPU time used since `before`.
     pub fn result(&self, measure: &str, before: Usage) -> Result<Value> {
-        let now = self.usage()?;
-        let rounded = |seconds: f64| (seconds * 100.0).round() / 100.0;
+        let used = self.usage()?.since(before);
         Ok(json!({
             "measure": measure, "system": self.system().name(),
-            "compute_cpu_seconds": rounded(now.compute - before.compute),
-            "storage_cpu_seconds": rounded(now.storage - before.storage),
+            "compute_cpu_seconds": used.compute, "storage_cpu_seconds": used.storage,
         }))
     }
 
     /// Waits until background work has ended, so that it does not slow the next measurement.
     pub fn settle(&self) -> Result<()> {
-        let pids = [self.system().compute_pids()?, self.system().storage_pids()?].concat();
-        cpu::wait_until_idle(&pids)?;
+        self.wait_until_idle()?;
         crate::disk::sync(&self.copies())
+    }
+
+    pub fn wait_until_idle(&self) -> Result<()> {
+        let pids = [self.system().compute_pids()?, self.system().storage_pids()?].concat();
+        cpu::wait_until_idle(&pids)
     }
 }
 

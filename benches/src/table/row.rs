@@ -70,6 +70,7 @@ impl Row {
         match (self.figure, self.unit) {
             (Figure::Own, unit) => format!("{} {unit}", digits(figure)),
             (Figure::Ratio, "s") => format!("{figure:.2} × the time"),
+            (Figure::Ratio, "CPU s") => format!("{figure:.2} × the CPU"),
             _ => format!("{figure:.2} × the speed"),
         }
     }
