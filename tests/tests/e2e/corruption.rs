@@ -154,6 +154,10 @@ fn different_blocks_rotten_on_all_six_and_one_on_three_are_read_from_each_other_
         for path in NodeDisk::of(&cluster, node).page_files()? {
             // Some are merged away meanwhile.
             let Ok(length) = path.metadata().map(|found| found.len()) else { continue };
+            // In a file of a few blocks, the same one would be rotten on all six.
+            if length < 64 << 10 {
+                continue;
+            }
             let own = flip(&path, length * (2 * number + 1) / 13);
             let shared = number % 2 == 1 || flip(&path, length * 6 / 13).is_ok();
             ensure!(own.is_ok() && shared || !path.exists(), "cannot spoil {}", path.display());

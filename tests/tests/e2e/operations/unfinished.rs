@@ -34,6 +34,12 @@ fn volumes_that_were_never_finished_hold_up_no_maintenance() -> Result<()> {
     ensure!(judged == ["main"], "{judged:?}");
     let findings = String::from_utf8(cluster.try_sixfold(&["doctor"])?.stdout)?;
     ensure!(findings.contains("every volume has 6 of 6 copies"), "{findings}");
+    ensure!(findings.contains("failures: 0"), "{findings}");
+    for name in ["copy.cloning", "old.restoring"] {
+        ensure!(findings.contains(&format!("`sixfold volume delete {name}`")), "{findings}");
+        cluster.sixfold(&["volume", "delete", name])?;
+    }
+    let findings = String::from_utf8(cluster.try_sixfold(&["doctor"])?.stdout)?;
     ensure!(!findings.contains(".cloning") && !findings.contains(".restoring"), "{findings}");
     Ok(())
 }

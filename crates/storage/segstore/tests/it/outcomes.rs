@@ -299,7 +299,7 @@ const CASES: &[Case] = &[
     },
     Case { name: "merge into nothing", prepare: deleted, operate: |world| world.work_off() },
     Case {
-        name: "recycle the log, copying forward, and merge",
+        name: "recycle the log, copying forward",
         prepare: much_log,
         operate: |world| {
             world.work_off()?;

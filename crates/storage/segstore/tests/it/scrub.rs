@@ -39,6 +39,11 @@ fn unfolded() -> Options {
     Options { fold_parts: 1000, ..small() }
 }
 
+/// A flush writes a single file.
+fn in_one_file() -> Options {
+    Options { base_bytes_min: 1 << 20, ..unfolded() }
+}
+
 fn append_part(store: &Store, (epoch, base, part): &(types::Epoch, Lsn, wire::Part)) {
     let mut batch = Model::new().batch(Vec::new());
     batch.header.epoch = *epoch;
@@ -257,7 +262,7 @@ fn six_members_with_different_blocks_rotten_answer_for_each_other_and_mend() {
         model.batch(vec![(vec![apply(number * 7 % KEYS)], dense_body(number, 60))]);
     }
     // Alike, so that the same place is the same keys; and every read needs every version.
-    let members: Vec<Member> = (0..6).map(|_| member(&model, 300, unfolded())).collect();
+    let members: Vec<Member> = (0..6).map(|_| member(&model, 300, in_one_file())).collect();
     let (path, length) = files(&members[0].disk, ".pages").remove(0);
     // Three have the same block rotten, too.
     for (number, member) in members.iter().enumerate() {
@@ -290,7 +295,7 @@ fn six_members_with_different_blocks_rotten_answer_for_each_other_and_mend() {
 #[test]
 fn a_scan_ends_before_what_is_damaged_and_another_member_goes_on() {
     let model = filled();
-    let (one, two) = (member(&model, 300, unfolded()), member(&model, 300, unfolded()));
+    let (one, two) = (member(&model, 300, in_one_file()), member(&model, 300, in_one_file()));
     let (path, length) = files(&one.disk, ".pages").remove(0);
     one.disk.flip(&path, length / 4, 1).expect("flips");
     two.disk.flip(&path, length / 2, 1).expect("flips");

@@ -9,6 +9,7 @@ use segstore::{
     Chain, Identity, LogEntry, Options, PackedRead, RestoredSegment, SegmentState, Store,
     StoreError,
 };
+use types::unbuildable::is_marker;
 use types::{
     ClusterId, Engine, EngineError, Epoch, EpochStart, GroupId, History, Holder, Incarnation, Lsn,
     MembershipEpoch, PageKey, SegmentId, Span, Timeline, VolumeId,
@@ -330,18 +331,16 @@ impl Model {
     }
 }
 
-/// What a reader makes of the blocks of the page at this position; `None` if it has none.
-pub fn build_packed(
-    read: &PackedRead,
-    at: usize,
-    wanted: (&PageKey, Lsn),
-) -> Option<Option<Bytes>> {
+/// What a reader makes of the blocks of the page at this position; `None` if it has none, or leaves a marker to the node.
+fn build_packed(read: &PackedRead, at: usize, wanted: (&PageKey, Lsn)) -> Option<Option<Bytes>> {
     let mut entries = Vec::new();
     for number in read.places[at].clone()? {
         let content = block::unpack(&read.blocks[number as usize], u64::MAX).expect("intact");
         entries.extend(block::entries(&content).map(|entry| entry.expect("well formed")));
     }
-    Some(block::page(&Toy, wanted, entries.iter()).expect("builds"))
+    let page = block::page(&Toy, wanted, entries.iter());
+    let has_marker = entries.iter().any(|at| at.key == *wanted.0 && is_marker(&at.key, &at.body));
+    (page.is_ok() || !has_marker).then(|| page.expect("builds"))
 }
 
 pub fn scan(store: &Store, read_point: Lsn) -> Vec<(PageKey, Lsn, Bytes)> {
