@@ -16,6 +16,8 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Longest wait: the old writer has a minute to stop.
 const OVER_WITHIN: Duration = Duration::from_secs(120);
+/// A writer that was told to step down before the switchover was cancelled shows that within so long.
+const STEPS_DOWN_WITHIN: Duration = Duration::from_secs(5);
 
 /// What happened; field names are a contract with scripts.
 #[derive(Debug, Serialize)]
@@ -56,22 +58,23 @@ pub fn switch_over_with(
         Some(client.cluster(&volume.name).ok()?.cluster.instance(name)?.process.clone())
     };
     let target = target.map(|name| daemon(&name).unwrap_or(name));
+    let is_any_welcome = target.is_none();
     let begun = client
         .request_switch(volume.id, &SwitchRequest { switch: SwitchOver { target }, force })?;
     say_switchover_note(&engine, progress);
-    wait(client, volume, &begun, started, progress)
+    wait(client, volume, (&begun, is_any_welcome), started, progress)
 }
 
-/// Waits until another instance is the writer.
+/// Waits until the chosen instance is the writer, or with `is_any_welcome` any other than the old one.
 fn wait(
     client: &Client,
     volume: &VolumeInfo,
-    begun: &SwitchBegun,
+    (begun, is_any_welcome): (&SwitchBegun, bool),
     started: Instant,
     progress: &dyn Progress,
 ) -> anyhow::Result<Switchover> {
     let SwitchBegun { from, to, epoch } = begun;
-    let mut told = started;
+    let (mut told, mut cancelled) = (started, None::<Instant>);
     while started.elapsed() < OVER_WITHIN {
         // Without an answer nothing is known; it goes on all the same.
         let status = client.status().ok();
@@ -80,7 +83,7 @@ fn wait(
             if now.epoch > *epoch
                 && let Some(writer) = ready_writer(status, now)
             {
-                if writer != *to {
+                if writer != *to && (writer == *from || !is_any_welcome) {
                     bail!(
                         "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {}). \
                          The log of {to} has the cause, and `sixfold doctor` checks its host",
@@ -91,7 +94,11 @@ fn wait(
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 return Ok(Switchover { from: from.clone(), to: writer, epoch: now.epoch, ms });
             }
-            if now.epoch == *epoch && now.next_writer.is_none() {
+            if now.epoch == *epoch
+                && now.next_writer.is_none()
+                && cancelled.get_or_insert_with(Instant::now).elapsed() > STEPS_DOWN_WITHIN
+                && ready_writer(status, now).is_some()
+            {
                 bail!(
                     "promotion of {to} was cancelled; {from} is still the writer of volume {}",
                     now.name
@@ -101,7 +108,8 @@ fn wait(
         if told.elapsed() >= REPORT_EVERY {
             told = Instant::now();
             let phase = if now.is_some_and(|now| now.epoch > *epoch) {
-                format!("promoting {to}")
+                let writer = now.and_then(|now| now.writer.as_ref());
+                format!("promoting {}", writer.unwrap_or(to))
             } else {
                 format!("stopping {from}")
             };

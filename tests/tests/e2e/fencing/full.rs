@@ -99,6 +99,31 @@ fn a_switchover_does_not_wait_for_another_replica_that_is_stuck() -> Result<()> 
     })
 }
 
+#[test]
+fn a_switchover_whose_replica_fails_meanwhile_reports_the_writer_that_results() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
+    ready(&cluster, "replica-1", "replica")?;
+    ready(&cluster, "replica-2", "replica")?;
+    // It keeps the old writer in service for two more seconds.
+    let mut open = cluster.connect()?;
+    open.batch_execute("create table t (n int); begin; insert into t values (1)")?;
+    let switched = std::thread::scope(|scope| {
+        let switching = scope.spawn(|| cluster.sixfold(&["failover", "--json"]));
+        let log = cluster.data_dir().join("log/control.log");
+        let chosen = eventually(|| {
+            let log = std::fs::read_to_string(&log)?;
+            let is_chosen = |name: &&str| log.contains(&format!("switchover to {name} requested"));
+            ["replica-1", "replica-2"].into_iter().find(is_chosen).context("no order yet")
+        })?;
+        cluster.kill(chosen, "TERM")?;
+        switching.join().ok().context("it panicked")?
+    })?;
+    let switched: serde_json::Value = serde_json::from_str(&switched)?;
+    let writer = switched["failover"]["to"].as_str().context("the new writer")?;
+    ensure!(is(&cluster.status()?, writer, "writer"), "{switched}");
+    Ok(())
+}
+
 fn connect_to_mariadb_reader(port: u16) -> Result<harness::Session> {
     harness::login(port, "root", "")
 }
