@@ -4,6 +4,8 @@
 //! claim is held while storage is asked, so PostgreSQL's own writes never wait for the network; the
 //! block's word, noted before asking, tells afterwards whether the page is still wanted (rule H5).
 
+mod passing;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use daemon::CacheStats;
-use pgwal::keys::Fork;
 use seam::{SegmentName, State};
 
 use crate::cache::admission::RecentMisses;
@@ -215,97 +216,6 @@ impl Filler {
     /// block is not absent throughout: a fill would have been refused then, too.
     pub(super) fn read_through(&self, name: &SegmentName, block: u32) -> Result<Bytes, i32> {
         self.absent_page(&*self.open(name)?.ok_or(libc::EAGAIN)?, block)
-    }
-
-    /// The page of a missed block that is not worth caching (rule C15). `None` if the block is to be filled.
-    pub(super) fn bypass(&self, local: &Local, block: u32) -> Result<Option<Bytes>, i32> {
-        if self.is_flying(local, block) || self.admits_block(&local.name, block) {
-            return Ok(None);
-        }
-        self.misses.fetch_add(1, SeqCst);
-        match self.absent_page(local, block) {
-            Err(libc::EAGAIN) => Ok(None),
-            page => page.map(Some),
-        }
-    }
-
-    fn is_flying(&self, local: &Local, block: u32) -> bool {
-        self.flying().blocks.contains(&(local.name, block))
-    }
-
-    /// Notes a miss of a single block, and returns whether the cache takes it in (rule C15).
-    pub(super) fn admits_block(&self, name: &SegmentName, block: u32) -> bool {
-        self.admits(&self.recent_blocks, name, block, 1)
-    }
-
-    /// The same for a run of about `blocks` that begins with `first`.
-    fn admits(
-        &self,
-        recent: &Mutex<RecentMisses>,
-        name: &SegmentName,
-        first: u32,
-        blocks: u32,
-    ) -> bool {
-        let runs = CacheStats::get(&self.stats.reachable_bytes) / BLOCK as u64 / u64::from(blocks);
-        let recent = || recent.lock().unwrap_or_else(PoisonError::into_inner);
-        !self.is_nearly_full()
-            || fork_of(name).1 != Fork::Main
-            || (!self.is_overfull() && recent().is_repeated(name, first, runs))
-    }
-
-    /// The state of a block whose page an event loop is about to request; `None` if storage is not where it must come from.
-    pub(super) fn begin_passing(&self, local: &Local, block: u32) -> Option<State> {
-        let seen = local.map.state(block);
-        let is_in_overflow = self.claimants.overflow().page(&local.name, block, seen).is_some();
-        (seen.is_absent() && !is_in_overflow && !self.is_flying(local, block)).then_some(seen)
-    }
-
-    /// What its reader is to get of a page that the event loop has received, under the condition of rule C20.
-    pub(super) fn pass(
-        &self,
-        local: &Local,
-        (block, seen): (u32, State),
-        page: Bytes,
-    ) -> Option<Bytes> {
-        let (name, mut pages) = (&local.name, [Some(page).filter(|page| page.len() == BLOCK)]);
-        self.source.complete(fork_of(name).1, &[name.first_block() + block], &mut pages);
-        self.claimants.command_ids().restore(name, &[block], &mut pages).ok()?;
-        let ([page], now) = (pages, local.map.look_again(block));
-        let page = page.filter(|_| now.is_absent() && seen.same_absence(now))?;
-        self.misses.fetch_add(1, SeqCst);
-        CacheStats::add(&self.stats.demanded, 1);
-        CacheStats::add(&self.passed_on, 1);
-        Some(page)
-    }
-
-    /// Caches a page that [`Filler::pass`] has returned, unless there is no space.
-    pub(super) fn put_passed(&self, local: &Local, (block, seen): (u32, State), page: Bytes) {
-        let flight = self.take_off(local, std::iter::once(block));
-        if !flight.blocks.is_empty()
-            && !self.is_disk_full()
-            && let Ok(filled) = self.put(local, &[(block, seen)], &[Some(page)])
-        {
-            self.passed_on.fetch_sub(filled, SeqCst);
-        }
-    }
-
-    fn absent_page(&self, local: &Local, block: u32) -> Result<Bytes, i32> {
-        let (name, seen) = (&local.name, local.map.state(block));
-        if !seen.is_absent() {
-            return Err(libc::EAGAIN);
-        }
-        let page = match self.claimants.overflow().page(name, block, seen) {
-            Some(page) => Some(page),
-            None => self.pages_at_last(name, &[block])?.pop().flatten(),
-        };
-        let now = local.map.look_again(block);
-        if !now.is_absent() || !seen.same_absence(now) {
-            return Err(libc::EAGAIN);
-        }
-        CacheStats::add(&self.stats.demanded, 1);
-        CacheStats::add(&self.passed_on, 1);
-        let page = page.unwrap_or_else(|| vec![0; BLOCK].into());
-        if page.len() == BLOCK { Ok(page) } else { Err(libc::EIO) }
     }
 
     /// Takes a page that PostgreSQL could not write for lack of space (rule C21).
