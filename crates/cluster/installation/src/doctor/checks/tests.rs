@@ -154,6 +154,26 @@ fn a_host_without_mtu_probing_and_a_failing_download_are_named() {
 }
 
 #[test]
+fn instances_in_one_zone_are_named_if_another_zone_has_a_host() {
+    let placed = |zones: [&'static str; 2], spare: &'static str| {
+        move |facts: &mut Facts| {
+            let instances = zones.map(|zone| json!({
+                "name": "shop-1", "process": "", "id": 1, "zone": zone, "slot": 0, "tier": 1, "reboots": 0,
+                "listener": {"host": "host1", "address": "127.0.0.1:5432"}, "parameters": {}, "annotations": {}
+            }));
+            let cluster = json!({"name": "shop", "instances": instances});
+            let status = json!({"cluster": cluster, "state": "available", "instances": []});
+            control(facts).clusters.push(serde_json::from_value(status).expect("a cluster"));
+            let host = json!({"name": "host3", "zones": [spare], "addresses": [], "engines": [], "seen_ms_ago": 10});
+            control(facts).agents.push(serde_json::from_value(host).expect("a host"));
+        }
+    };
+    expect(placed(["a", "a"], "c"), &[("clusters", Warning, "cluster shop are in zone a")]);
+    expect(placed(["a", "b"], "c"), &[]);
+    expect(placed(["a", "a"], "a"), &[]);
+}
+
+#[test]
 fn a_crash_loop_is_a_failure_and_costs_a_copy() {
     let change = |facts: &mut Facts| {
         let node = &mut control(facts).survey.health.nodes[0];
