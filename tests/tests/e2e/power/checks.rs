@@ -46,8 +46,22 @@ fn is_clean(site: &Site<'_>, host: usize) -> Result<()> {
     let left = site.on(host, &format!("find {DISK} -regextype egrep -regex '{LEFTOVERS}'"))?;
     ensure!(left.is_empty(), "the crash has left on host{}:\n{left}", host + 1);
     let unexplained = site.machines[host].unexplained_bytes()?.saturating_sub(site.overhead_bytes);
-    ensure!(unexplained < UNEXPLAINED_BYTES_MAX, "{unexplained} bytes are used by no file");
+    ensure!(
+        unexplained < UNEXPLAINED_BYTES_MAX,
+        "{unexplained} bytes are used by no file. Likely causes, with their bytes:\n{}",
+        site.on(host, &likely_causes())?
+    );
     Ok(())
+}
+
+/// A script that lists deleted files that are still open, and the files with most space allocated beyond their end.
+fn likely_causes() -> String {
+    format!(
+        "for fd in $(find /proc/[0-9]*/fd -lname '{DISK}/* (deleted)' 2>/dev/null); do \
+           echo $(stat -Lc %s $fd) $(readlink $fd); done; \
+         find {DISK} -type f -printf '%b %s %p\\n' | \
+           while read -r blocks size path; do echo $((blocks * 512 - size)) $path; done | sort -rn | sed -n 1,10p"
+    )
 }
 
 pub fn has_snapshot(site: &Site<'_>, name: &str) -> Result<bool> {
