@@ -183,6 +183,13 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// The system's failure.
     fn free_bytes(&self, path: &Path) -> Result<u64, DiskError>;
+
+    /// Bytes that anybody has used of the file system, if that is known.
+    #[doc(hidden)]
+    fn used_bytes(&self, path: &Path) -> Option<u64> {
+        let _ = path;
+        None
+    }
 }
 
 /// An open file. Every method may be called from several threads at once.

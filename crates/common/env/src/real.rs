@@ -141,6 +141,11 @@ impl Disk for RealDisk {
             .map_err(|e| failed(Operation::FreeBytes, path, 0, &io::Error::from(e)))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
+
+    fn used_bytes(&self, path: &Path) -> Option<u64> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        Some(stat.f_blocks.saturating_sub(stat.f_bfree).saturating_mul(stat.f_frsize))
+    }
 }
 
 impl RealFile {

@@ -7,7 +7,7 @@ use crate::disk::{Disk, DiskError, ErrorKind};
 
 /// What an operator does about a full disk. Every error of class [`ErrorKind::Full`] ends with it.
 pub const FULL: &str =
-    "the file system is full: make room on it (`df -h` and `df -i` show it), then start again";
+    "the file system is full: make room on it (`df -h` and `df -i` show it), then retry";
 
 /// Why something does not begin.
 #[derive(Clone, Debug, thiserror::Error)]

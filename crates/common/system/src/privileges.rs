@@ -52,7 +52,7 @@ impl User {
         match text.lines().find_map(|line| parse(line, name)).or(bare) {
             Some(user) => Ok(user),
             None => bail!(
-                "user `{name}` does not exist, and PostgreSQL cannot run as root; install postgresql-15, which creates `postgres`, or choose another user with --user"
+                "user `{name}` does not exist, and database servers do not run as root; create it (the package postgresql-15 creates `postgres`, and mariadb-server `mysql`), or choose another user with --user"
             ),
         }
     }

@@ -2,6 +2,7 @@
 //! the history of writers that decides which records are live.
 
 use std::fmt;
+use std::sync::Arc;
 
 use crate::Lsn;
 
@@ -66,7 +67,7 @@ pub struct EpochStart {
 /// An epoch's entry is written once, by the recovery that opened it, so two histories that both
 /// name an epoch agree on it. Of two histories the one with the newer last epoch wins as a whole.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
-pub struct History(Vec<EpochStart>);
+pub struct History(Arc<[EpochStart]>);
 
 impl History {
     /// A history of the given entries; `None` unless epochs strictly ascend.
@@ -75,7 +76,7 @@ impl History {
         entries
             .windows(2)
             .all(|pair| matches!(pair, [a, b] if a.epoch < b.epoch))
-            .then_some(History(entries))
+            .then(|| History(entries.into()))
     }
 
     /// The entries, oldest epoch first.
@@ -106,9 +107,7 @@ impl History {
     #[must_use]
     pub fn with(&self, entry: EpochStart) -> History {
         assert!(entry.epoch > self.last_epoch(), "an epoch is added after the ones before it");
-        let mut entries = self.0.clone();
-        entries.push(entry);
-        History(entries)
+        History(self.0.iter().copied().chain([entry]).collect())
     }
 }
 

@@ -8,6 +8,8 @@
 //! holds), [`segment`], [`writer`], [`recovery`], [`holds`] (log kept for consumers).
 
 pub mod chain;
+#[doc(hidden)]
+pub mod changes;
 pub mod holds;
 pub mod recovery;
 pub mod rules;

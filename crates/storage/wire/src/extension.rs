@@ -4,7 +4,7 @@
 //! of these. They are sent only on a connection of [`EXTENSION_VERSION`](crate::version::EXTENSION_VERSION) or later.
 
 use bytes::Bytes;
-use types::{History, Lsn, PageKey, SegmentId};
+use types::{GroupId, History, Lsn, PageKey, SegmentId, VolumeId};
 
 use crate::codec::{Reader, Wire as _};
 use crate::error::WireError;
@@ -68,6 +68,30 @@ pub enum Extension {
         after: Lsn,
         /// About how much to send, in bytes before compression.
         bytes_max: u32,
+    },
+    /// Which of a volume's segments have changed on the node since an earlier answer; answered by `Changes`.
+    AskChanges {
+        /// The volume.
+        volume: VolumeId,
+        /// That answer's; zero at first.
+        run: u64,
+        /// That answer's; zero at first.
+        revision: u64,
+    },
+    /// As [`Message::Report`], for each of those segments.
+    Changes {
+        /// Identifies the node's process.
+        run: u64,
+        /// Counts the changes that this process has seen.
+        revision: u64,
+        /// Whether these are all the node's segments of the volume.
+        is_whole: bool,
+        /// The reports' histories, each once.
+        histories: Vec<History>,
+        /// Each segment's group, the index of its history, and its report without that.
+        reports: Vec<(GroupId, u32, SegmentReport)>,
+        /// The groups whose segments have left the node.
+        gone: Vec<GroupId>,
     },
 }
 

@@ -103,6 +103,8 @@ wire_variants!(Extension, "extended message kind",
         5 ReadPacked { segment, read_point, complete_to, keys },
         6 PackedPages { blocks, pages },
         7 Gossip { segment, history, after, bytes_max },
+        8 AskChanges { volume, run, revision },
+        9 Changes { run, revision, is_whole, histories, reports, gone },
     }
     { 4 Saving, }
     {}

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{History, NodeId};
+use types::{GroupId, History, NodeId};
 
 use super::seats::{Group, Seat};
 
@@ -20,8 +20,10 @@ pub(super) struct Choice {
     prefers_common_log: bool,
     /// Ticks since enough members sealed; after the decision, since that.
     ticks: u32,
-    /// The nodes whose tails are awaited, with the ticks since each last sent one.
-    awaited: BTreeMap<NodeId, u32>,
+    /// The groups whose tails are awaited, and from whom.
+    awaited: BTreeMap<GroupId, NodeId>,
+    /// The ticks since each of those nodes last sent one.
+    silent: BTreeMap<NodeId, u32>,
     /// How often each node has timed out.
     timeouts: BTreeMap<NodeId, u32>,
 }
@@ -34,22 +36,29 @@ impl Choice {
     /// Counts a tick of a recovery that has enough seals.
     pub(super) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
-        self.awaited.values_mut().for_each(|ticks| *ticks += 1);
-        for (node, _) in self.awaited.extract_if(.., |_, ticks| *ticks >= PATIENCE_TICKS) {
+        let ticks = |node: &NodeId| (*node, self.silent.get(node).map_or(1, |ticks| ticks + 1));
+        self.silent = self.awaited.values().map(ticks).collect();
+        for (node, _) in self.silent.extract_if(.., |_, ticks| *ticks >= PATIENCE_TICKS) {
             *self.timeouts.entry(node).or_default() += 1;
             self.prefers_common_log = true;
         }
     }
 
-    /// Notes whose tails are missing now.
-    pub(super) fn await_tails(&mut self, nodes: impl Iterator<Item = NodeId>) {
-        let ticks = |node| (node, self.awaited.get(&node).copied().unwrap_or(0));
-        self.awaited = nodes.map(ticks).collect();
+    /// Notes from whom a group's tail is missing now.
+    pub(super) fn await_tail(&mut self, group: GroupId, node: Option<NodeId>) {
+        match node {
+            Some(node) => self.awaited.insert(group, node),
+            None => self.awaited.remove(&group),
+        };
+    }
+
+    pub(super) fn awaits_tails(&self) -> bool {
+        !self.awaited.is_empty()
     }
 
     /// A node that has sent one group's tail has its full time for the next.
     pub(super) fn got_tail(&mut self, node: NodeId) {
-        self.awaited.remove(&node);
+        self.silent.remove(&node);
     }
 
     pub(super) fn decided(&mut self) {

@@ -11,157 +11,37 @@
 //! for good: a newer epoch begins again, and respects the history of this one if it finds it on any
 //! segment (rule V11). Until adoption is done nothing has been promised to anyone.
 //!
-//! Reading order: this file (events and phases), [`seats`] (what is known of each member),
-//! [`choice`] (which of them are relied on), [`measure`] (the walk), [`opened`] (the result).
+//! An answer costs work for its own group only (rule V330).
+//!
+//! Reading order: [`events`], this file (the phases), [`seats`] (what is known of each member), [`choice`] (which of them
+//! are relied on), [`repeats`] (when a question is asked again), [`measure`] (the walk), [`opened`] (the result).
 
 mod choice;
+mod events;
 mod measure;
 mod opened;
+mod repeats;
 mod seats;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::marker::PhantomData;
 
 use types::{
-    Epoch, EpochStart, GroupId, History, Lsn, Members, MembershipEpoch, NodeId, SegmentId, Span,
-    Timeline, VolumeId,
+    Epoch, EpochStart, GroupId, History, Lsn, NodeId, SegmentId, Span, Timeline, VolumeId,
 };
-use wire::{Message, PartMeta, Refusal, SegmentReport};
+use wire::{Message, Refusal, SegmentReport};
 
 use crate::rules::{Rules, Sound};
 use crate::writer::{GroupSetup, Held};
 use choice::Choice;
+pub use events::{Command, Crippled, Event, GroupMembers, RecoveryError, Timelines};
 use measure::Tail;
 pub use opened::Opened;
-use seats::{Asked, Group, Seat};
+use repeats::Repeats;
+use seats::{Asked, Group, Seat, Step};
 
-/// A group to open: its number, its member set's generation, its members.
-pub type GroupMembers = (GroupId, MembershipEpoch, Members);
-
-/// A group that too few members answer for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Crippled {
-    /// The group.
-    pub group: GroupId,
-    /// The member set that was asked.
-    pub membership: MembershipEpoch,
-    /// Its present holders that are sealed and full: three of them know of everything durable, so the
-    /// other places may be given to new nodes (rule V16).
-    pub survivors: Vec<NodeId>,
-}
-
-/// Which timeline the new epoch writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Timelines {
-    /// The one after the newest found, or this one if it is higher or the volume has no epoch.
-    NextAfterOr(Timeline),
-    /// The newest found, or this one if it is higher: for a daemon that was restarted under a running engine, and
-    /// for a follower that mirrors another volume's timelines.
-    KeepOr(Timeline),
-}
-
-/// What happened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// A segment reported.
-    Report {
-        /// The node.
-        node: NodeId,
-        /// The group.
-        group: GroupId,
-        /// Its account.
-        report: SegmentReport,
-    },
-    /// A segment answered `AskTail`.
-    Tail {
-        /// The node.
-        node: NodeId,
-        /// The group.
-        group: GroupId,
-        /// Last epoch of the history asked with.
-        history: Epoch,
-        /// The bound asked with.
-        after: Lsn,
-        /// End of the last live part at or below it.
-        base: Lsn,
-        /// Live parts above it.
-        parts: Vec<PartMeta>,
-    },
-    /// A segment refused what it was asked last.
-    Refused {
-        /// The node.
-        node: NodeId,
-        /// The group.
-        group: GroupId,
-        /// Why.
-        refusal: Refusal,
-    },
-    /// A node cannot be reached; what was sent to it is lost.
-    Unreachable {
-        /// The node.
-        node: NodeId,
-    },
-    /// A node can be reached (every node is thought to be, at the start).
-    Reachable {
-        /// The node.
-        node: NodeId,
-    },
-    /// Time passed: unanswered questions are asked again, and after a few ticks of other members.
-    Tick,
-}
-
-impl Event {
-    /// The event that a node's answer about a group stands for, if it is one of recovery's.
-    #[must_use]
-    pub fn of(node: NodeId, group: GroupId, message: Message) -> Option<Event> {
-        match message {
-            Message::Report { report, .. } => Some(Event::Report { node, group, report }),
-            Message::Tail { history, after, base, parts, .. } => {
-                Some(Event::Tail { node, group, history, after, base, parts })
-            }
-            Message::Refused(refusal) => Some(Event::Refused { node, group, refusal }),
-            _ => None,
-        }
-    }
-}
-
-/// What the shell is to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Send a `Seal`, `AskTail` or `Adopt` to a node.
-    Send {
-        /// The node.
-        node: NodeId,
-        /// The message.
-        message: Message,
-    },
-}
-
-/// Why a volume could not be opened. Retrying with the same epoch is of no use.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecoveryError {
-    /// A newer open has begun: leave the volume to it.
-    #[error("epoch {0} has been sealed meanwhile: a newer open took over")]
-    Fenced(Epoch),
-    /// The list of groups is older than the log: fetch it anew and open again.
-    #[error("record {record} has a part in group {group}, which the geometry does not list")]
-    UnknownGroup {
-        /// The record.
-        record: Span,
-        /// The group.
-        group: GroupId,
-    },
-    /// A segment holds knowledge that contradicts the decision: stop and examine.
-    #[error("node {node}, group {group}, contradicts the recovery: {what}")]
-    Contradiction {
-        /// The node.
-        node: NodeId,
-        /// The group.
-        group: GroupId,
-        /// What it said.
-        what: String,
-    },
-}
+/// Groups that [`Recovery::waiting_for`] names.
+const GROUPS_NAMED_MAX: usize = 3;
 
 /// What the recovery decided; fixed from the first `Adopt` on.
 struct Decision {
@@ -171,13 +51,35 @@ struct Decision {
     until: BTreeMap<GroupId, (Lsn, NodeId)>,
 }
 
+/// The groups that each phase has yet to look at, or waits for.
+#[derive(Default)]
+struct Work {
+    /// Something has happened to them.
+    changed: BTreeSet<GroupId>,
+    /// Too few members have sealed; after the decision, adopted.
+    short: BTreeSet<GroupId>,
+    /// Some member has not reported.
+    unreported: BTreeSet<GroupId>,
+    /// Their source has to be chosen, or chosen again.
+    unmeasured: BTreeSet<GroupId>,
+    /// The history and the bound that tails are asked with.
+    bound: (Epoch, Lsn),
+}
+
 /// One attempt, in one epoch, to open a volume.
 pub struct Recovery<R: Rules = Sound> {
     volume: VolumeId,
     epoch: Epoch,
     timelines: Timelines,
     groups: BTreeMap<GroupId, Group>,
-    reachable: BTreeMap<NodeId, bool>,
+    /// The groups of each node.
+    held: BTreeMap<NodeId, Vec<GroupId>>,
+    unreachable: BTreeSet<NodeId>,
+    work: Work,
+    repeats: Repeats,
+    /// Steps that members have taken, each counted once.
+    steps: u64,
+    visits: u64,
     /// Facts from segments that have sealed this epoch; none is ever unlearnt.
     newest: History,
     known: Span,
@@ -212,15 +114,27 @@ impl<R: Rules> Recovery<R> {
         groups: Vec<GroupMembers>,
         timelines: Timelines,
     ) -> Self {
-        let present = groups.iter().flat_map(|(_, _, members)| members.present());
-        let reachable = present.map(|node| (node, true)).collect();
+        let mut held = BTreeMap::<NodeId, Vec<GroupId>>::new();
+        for (group, _, members) in &groups {
+            members
+                .present()
+                .into_iter()
+                .for_each(|node| held.entry(node).or_default().push(*group));
+        }
+        let work =
+            Work { changed: groups.iter().map(|(group, ..)| *group).collect(), ..Work::default() };
         let group = |(group, membership, members)| (group, Group::new(membership, members));
         let mut recovery = Recovery {
             volume,
             epoch,
             timelines,
             groups: groups.into_iter().map(group).collect(),
-            reachable,
+            held,
+            unreachable: BTreeSet::new(),
+            work,
+            repeats: Repeats::default(),
+            steps: 0,
+            visits: 0,
             newest: History::default(),
             known: Span::ZERO,
             low_water: Lsn::ZERO,
@@ -271,13 +185,34 @@ impl<R: Rules> Recovery<R> {
     /// afterwards an attempt that stands still rests on a node that does not answer.
     #[must_use]
     pub fn is_sealing(&self) -> bool {
-        self.decision.is_none() && !self.groups.values().all(Group::may_decide)
+        self.decision.is_none() && !self.work.short.is_empty()
+    }
+
+    /// A number that rises when a member first reports, sends its tail or adopts. An attempt in which it stays is stalled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn progress(&self) -> u64 {
+        self.steps
+    }
+
+    /// How often it has looked at a group, for tests of its cost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn visits(&self) -> u64 {
+        self.visits
     }
 
     /// Takes one event.
     pub fn handle(&mut self, event: Event) {
         if self.outcome.is_some() {
             return;
+        }
+        if let Event::Report { node, group, .. }
+        | Event::Tail { node, group, .. }
+        | Event::Refused { node, group, .. } = &event
+        {
+            self.repeats.heard(*node);
+            self.work.changed.insert(*group);
         }
         match event {
             Event::Report { node, group, report } => self.on_report(node, group, report),
@@ -286,6 +221,7 @@ impl<R: Rules> Recovery<R> {
                     self.groups.get_mut(&group).and_then(|known| known.seat_mut(node))
                 {
                     seat.take_tail(Tail { history, after, base, parts });
+                    self.steps += seat.take_step(Step::Tail);
                     self.choice.got_tail(node);
                 }
             }
@@ -298,7 +234,15 @@ impl<R: Rules> Recovery<R> {
     }
 
     fn on_tick(&mut self) {
-        self.groups.values_mut().for_each(Group::forget_asked);
+        let seats = self.groups.values().flat_map(Group::seats);
+        let owing = seats.filter(|(_, seat)| seat.asked != Asked::Nothing).map(|(node, _)| node);
+        let again = self.repeats.tick(owing);
+        for (group, state) in &mut self.groups {
+            for (_, seat) in state.seats_mut().filter(|(node, _)| again.contains(node)) {
+                seat.asked = Asked::Nothing;
+            }
+            self.work.changed.insert(*group);
+        }
         if R::CHANGES_MEMBERS && !self.is_sealing() {
             self.choice.tick();
         }
@@ -322,7 +266,8 @@ impl<R: Rules> Recovery<R> {
             let follows = report.history.last_epoch() == self.epoch;
             let further = seat.adopted.is_none_or(|held| held.scl <= report.scl);
             if follows && further && until.is_some_and(|(until, _)| report.scl >= until) {
-                seat.adopted = Some(Held::from(&report));
+                (seat.adopted, seat.asked) = (Some(Held::from(&report)), Asked::Nothing);
+                self.steps += seat.take_step(Step::Adoption);
             }
             return;
         }
@@ -349,6 +294,10 @@ impl<R: Rules> Recovery<R> {
         if !seat.report.as_ref().is_some_and(is_late) {
             seat.report = Some(report);
         }
+        if seat.asked == Asked::Seal {
+            seat.asked = Asked::Nothing;
+        }
+        self.steps += seat.take_step(Step::Report);
     }
 
     fn on_refused(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
@@ -374,12 +323,20 @@ impl<R: Rules> Recovery<R> {
     }
 
     fn set_reachable(&mut self, node: NodeId, reachable: bool) {
-        self.reachable.insert(node, reachable);
-        for seat in self.groups.values_mut().filter_map(|group| group.seat_mut(node)) {
+        match reachable {
+            true => self.unreachable.remove(&node),
+            false => self.unreachable.insert(node),
+        };
+        for group in self.held.get(&node).into_iter().flatten() {
+            let Some(seat) = self.groups.get_mut(group).and_then(|known| known.seat_mut(node))
+            else {
+                continue;
+            };
             seat.asked = Asked::Nothing;
             if !reachable {
                 seat.withdraw();
             }
+            self.work.changed.insert(*group);
         }
     }
 
@@ -389,17 +346,21 @@ impl<R: Rules> Recovery<R> {
             return;
         }
         if self.decision.is_none() {
-            self.ask_seals();
-            let wants_all = self.choice.awaits_reports();
-            let is_ready =
-                |group: &Group| group.may_decide() && (!wants_all || group.has_all_reports());
-            if self.groups.values().all(is_ready) {
+            while let Some(group) = self.work.changed.pop_first() {
+                self.ask_seals(group);
+            }
+            let awaits_reports = self.choice.awaits_reports() && !self.work.unreported.is_empty();
+            if self.work.short.is_empty() && !awaits_reports {
                 self.measure();
             }
         }
         if self.decision.is_some() {
-            self.ask_adoption();
-            self.finish();
+            while let Some(group) = self.work.changed.pop_first() {
+                self.ask_adoption(group);
+            }
+            if self.work.short.is_empty() {
+                self.finish();
+            }
         }
     }
 
@@ -407,47 +368,62 @@ impl<R: Rules> Recovery<R> {
         SegmentId { volume: self.volume, group }
     }
 
-    fn ask_seals(&mut self) {
-        let (volume, epoch) = (self.volume, self.epoch);
-        for (group, state) in &mut self.groups {
-            let segment = SegmentId { volume, group: *group };
-            for (node, seat) in state.seats_mut() {
-                let up = self.reachable.get(&node).copied().unwrap_or(false);
-                if up && seat.report.is_none() && seat.asked == Asked::Nothing {
-                    seat.asked = Asked::Seal;
-                    let message = if R::SEAL_BEFORE_SCL {
-                        Message::Seal { segment, epoch }
-                    } else {
-                        Message::AskReport { segment }
-                    };
-                    self.commands.push_back(Command::Send { node, message });
-                }
+    fn ask_seals(&mut self, group: GroupId) {
+        let (segment, epoch) = (self.segment(group), self.epoch);
+        let Some(state) = self.groups.get_mut(&group) else { return };
+        self.visits += 1;
+        for (node, seat) in state.seats_mut() {
+            let up = !self.unreachable.contains(&node);
+            if up && seat.report.is_none() && seat.asked == Asked::Nothing {
+                seat.asked = Asked::Seal;
+                let message = if R::SEAL_BEFORE_SCL {
+                    Message::Seal { segment, epoch }
+                } else {
+                    Message::AskReport { segment }
+                };
+                self.commands.push_back(Command::Send { node, message });
             }
         }
+        include(&mut self.work.short, group, !state.may_decide());
+        include(&mut self.work.unreported, group, !state.has_all_reports());
+        self.work.unmeasured.insert(group);
     }
 
     /// Asks each group's source for its tail; decides when all are there.
     fn measure(&mut self) {
-        let asked = (self.newest.last_epoch(), self.known.end);
-        let mut tails = BTreeMap::new();
-        let mut missing = Vec::new();
-        let is_current = |tail: &Tail| (tail.history, tail.after) == asked;
-        let has_tail = |seat: &Seat| seat.tail.as_ref().is_some_and(is_current);
-        let history = (&self.newest, R::NEWEST_HISTORY);
-        for (group, state) in &self.groups {
-            let Some((node, seat)) = self.choice.source(state, history, has_tail) else { return };
-            match seat.tail.as_ref().filter(|tail| is_current(tail)) {
-                Some(tail) => drop(tails.insert(*group, (node, tail.clone()))),
-                None => missing.push((*group, node)),
+        let bound = (self.newest.last_epoch(), self.known.end);
+        if std::mem::replace(&mut self.work.bound, bound) != bound {
+            self.work.unmeasured = self.groups.keys().copied().collect();
+        }
+        while let Some(group) = self.work.unmeasured.first().copied() {
+            self.visits += 1;
+            let Some((node, tail)) = self.source(group) else { return };
+            let missing = tail.is_none().then_some(node);
+            self.work.unmeasured.remove(&group);
+            self.choice.await_tail(group, missing);
+            if let Some(node) = missing {
+                self.ask_tail(group, node);
             }
         }
-        self.choice.await_tails(missing.iter().map(|(_, node)| *node));
-        for (group, node) in &missing {
-            self.ask_tail(*group, *node);
+        if self.choice.awaits_tails() {
+            return;
         }
-        if missing.is_empty() {
+        let measured = |group: &GroupId| {
+            let (node, tail) = self.source(*group)?;
+            Some((*group, (node, tail?.clone())))
+        };
+        if let Some(tails) = self.groups.keys().map(measured).collect() {
             self.decide(&tails);
         }
+    }
+
+    /// The member by whose log a group is measured, with its tail if that is current.
+    fn source(&self, group: GroupId) -> Option<(NodeId, Option<&Tail>)> {
+        let is_current = |tail: &&Tail| (tail.history, tail.after) == self.work.bound;
+        let has_tail = |seat: &Seat| seat.tail.as_ref().filter(is_current).is_some();
+        let history = (&self.newest, R::NEWEST_HISTORY);
+        let (node, seat) = self.choice.source(self.groups.get(&group)?, history, has_tail)?;
+        Some((node, seat.tail.as_ref().filter(is_current)))
     }
 
     fn ask_tail(&mut self, group: GroupId, node: NodeId) {
@@ -490,31 +466,32 @@ impl<R: Rules> Recovery<R> {
         self.decision = Some(Decision { vdl: walked.vdl, history: self.newest.with(entry), until });
         self.choice.decided();
         self.groups.values_mut().for_each(Group::forget_asked);
+        self.work.changed = self.groups.keys().copied().collect();
     }
 
-    fn ask_adoption(&mut self) {
-        let Some(decision) = &self.decision else { return };
-        for (group, state) in &mut self.groups {
-            let Some((until, measured)) = decision.until.get(group).copied() else { continue };
-            let segment = SegmentId { volume: self.volume, group: *group };
-            let up = |node: &NodeId| self.reachable.get(node).copied().unwrap_or(false);
-            let peer = self.choice.peer(state, measured, up);
-            for (node, seat) in state.seats_mut() {
-                if up(&node) && seat.adopted.is_none() && seat.asked == Asked::Nothing {
-                    seat.asked = Asked::Adopt;
-                    let (history, vdl) = (decision.history.clone(), decision.vdl);
-                    let message = Message::Adopt { segment, history, vdl, until, peer };
-                    self.commands.push_back(Command::Send { node, message });
-                }
+    fn ask_adoption(&mut self, group: GroupId) {
+        let segment = self.segment(group);
+        let Some((decision, state)) = self.decision.as_ref().zip(self.groups.get_mut(&group))
+        else {
+            return;
+        };
+        self.visits += 1;
+        include(&mut self.work.short, group, !state.may_open());
+        let Some((until, measured)) = decision.until.get(&group).copied() else { return };
+        let up = |node: &NodeId| !self.unreachable.contains(node);
+        let peer = self.choice.peer(state, measured, up);
+        for (node, seat) in state.seats_mut() {
+            if up(&node) && seat.adopted.is_none() && seat.asked == Asked::Nothing {
+                seat.asked = Asked::Adopt;
+                let (history, vdl) = (decision.history.clone(), decision.vdl);
+                let message = Message::Adopt { segment, history, vdl, until, peer };
+                self.commands.push_back(Command::Send { node, message });
             }
         }
     }
 
     fn finish(&mut self) {
         let Some(decision) = &self.decision else { return };
-        if !self.groups.values().all(Group::may_open) {
-            return;
-        }
         let setup = |(group, state): (&GroupId, &Group)| GroupSetup {
             group: *group,
             membership: state.membership,
@@ -541,28 +518,40 @@ impl<R: Rules> Recovery<R> {
         if self.decision.is_some() {
             return Vec::new();
         }
-        let lacking = self.groups.iter().filter(|(_, state)| !state.may_decide());
-        let crippled = lacking.map(|(group, state)| Crippled {
-            group: *group,
+        let crippled = self.short_groups().map(|(group, state)| Crippled {
+            group,
             membership: state.membership,
             survivors: state.survivors(),
         });
         crippled.collect()
     }
 
+    fn short_groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
+        self.work.short.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
+    }
+
     /// What the recovery waits for, for humans.
     #[must_use]
     pub fn waiting_for(&self) -> String {
-        let lacking = self.groups.iter().filter_map(|(group, state)| {
+        let lacking = self.short_groups().take(GROUPS_NAMED_MAX).filter_map(|(group, state)| {
             let what =
                 if self.decision.is_some() { state.lacks_open() } else { state.lacks_decide() };
             what.map(|what| format!("group {group}: {what}"))
         });
-        let lacking: Vec<String> = lacking.collect();
+        let more = self.work.short.len().saturating_sub(GROUPS_NAMED_MAX);
+        let more = (more > 0).then(|| format!("and {more} more groups"));
+        let lacking: Vec<String> = lacking.chain(more).collect();
         match (&self.outcome, lacking.is_empty()) {
             (Some(_), _) => "nothing".to_owned(),
             (None, true) => "log tails of the most complete segments".to_owned(),
             (None, false) => lacking.join("; "),
         }
     }
+}
+
+fn include(set: &mut BTreeSet<GroupId>, group: GroupId, is_member: bool) {
+    match is_member {
+        true => set.insert(group),
+        false => set.remove(&group),
+    };
 }

@@ -22,6 +22,14 @@ pub(super) enum Asked {
     Refused,
 }
 
+/// What a member does in a recovery.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Report,
+    Tail,
+    Adoption,
+}
+
 /// One member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seat {
@@ -31,9 +39,16 @@ pub(super) struct Seat {
     pub tail: Option<Tail>,
     /// It follows the new history and holds what it must.
     pub adopted: Option<Held>,
+    /// By [`Step`], whether it has ever taken it.
+    steps: [bool; 3],
 }
 
 impl Seat {
+    /// Notes a step; one if it is the first of its kind, and else zero.
+    pub(super) fn take_step(&mut self, step: Step) -> u64 {
+        u64::from(!std::mem::replace(&mut self.steps[step as usize], true))
+    }
+
     pub(super) fn withdraw(&mut self) {
         self.report = None;
         self.tail = None;
@@ -44,6 +59,9 @@ impl Seat {
     pub(super) fn take_tail(&mut self, mut tail: Tail) {
         let Some(report) = &self.report else { return };
         tail.parts.retain(|part| part.span.end <= report.scl);
+        if self.asked == Asked::Tail(tail.history, tail.after) {
+            self.asked = Asked::Nothing;
+        }
         self.tail = Some(tail);
     }
 

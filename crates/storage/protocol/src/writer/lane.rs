@@ -13,7 +13,7 @@ use types::{
 };
 use wire::{Batch, BatchBuilder, BatchHeader};
 
-use super::{BATCH_BYTES_TARGET, GroupSetup, Held};
+use super::{BATCH_BYTES_TARGET, GroupSetup, Held, KEPT_BYTES_MAX};
 use crate::rules::Rules;
 
 /// What every batch says beside its parts.
@@ -43,6 +43,8 @@ struct Member {
     holder: Holder,
     /// Whether it votes and serves, as it last said.
     full: Option<bool>,
+    /// It is joining, and has not caught up yet. It gets no announcement, so it cannot become full (rule V331).
+    is_learning: bool,
     /// What it is known to hold without a gap.
     scl: Lsn,
     /// Number of the next batch to send.
@@ -56,11 +58,38 @@ struct Member {
 }
 
 impl Member {
-    /// A holder of which nothing is known.
-    fn new(holder: Holder) -> Member {
-        let (full, announce, refuses) = (None, false, false);
-        Member { holder, full, scl: Lsn::ZERO, next: 0, told: Lsn::ZERO, announce, refuses }
+    /// A holder of which nothing is known, and which is to be asked.
+    fn new(holder: Holder, is_learning: bool) -> Member {
+        let (full, announce, refuses) = (None, true, false);
+        Member {
+            holder,
+            full,
+            is_learning,
+            scl: Lsn::ZERO,
+            next: 0,
+            told: Lsn::ZERO,
+            announce,
+            refuses,
+        }
     }
+
+    fn awaits_announcement(&self) -> bool {
+        self.announce && !self.is_learning
+    }
+
+    /// Whether it is known that it is not full, and cannot become so.
+    fn is_copying(&self) -> bool {
+        self.is_learning && self.full == Some(false)
+    }
+
+    /// One that is being rebuilt has no other occasion than a question to say that it is full.
+    fn lags(&self, base: Lsn) -> bool {
+        self.scl < base || self.full == Some(false)
+    }
+}
+
+fn joins(members: &Members, (place, holder): (usize, Holder)) -> bool {
+    members.places()[place].present != holder
 }
 
 pub(super) struct Lane {
@@ -76,6 +105,8 @@ pub(super) struct Lane {
     /// Closed batches, the first with number `first`.
     kept: VecDeque<Closed>,
     kept_bytes: usize,
+    /// Bytes of the batches closed since [`Lane::take_closed_bytes`].
+    closed_bytes: usize,
     /// Above it, the oldest that are quorate are let go.
     kept_max: usize,
     first: u64,
@@ -88,14 +119,19 @@ pub(super) struct Lane {
 impl Lane {
     pub(super) fn new(setup: GroupSetup) -> Lane {
         Lane {
-            members: setup.members.holders().map(|(_, holder)| Member::new(holder)).collect(),
+            members: setup
+                .members
+                .holders()
+                .map(|of| Member::new(of.1, joins(&setup.members, of)))
+                .collect(),
             gcl: setup.tail,
             open: BatchBuilder::new(setup.tail),
             open_bytes: 0,
             base: setup.tail,
             kept: VecDeque::new(),
             kept_bytes: 0,
-            kept_max: 0,
+            closed_bytes: 0,
+            kept_max: KEPT_BYTES_MAX,
             first: 0,
             settled: Lsn::ZERO,
             announcement: None,
@@ -105,6 +141,32 @@ impl Lane {
 
     pub(super) fn set_kept_max(&mut self, bytes: usize) {
         self.kept_max = bytes;
+        self.trim();
+    }
+
+    pub(super) fn keeps(&self) -> bool {
+        !self.kept.is_empty()
+    }
+
+    pub(super) fn take_closed_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.closed_bytes)
+    }
+
+    /// For a group that has gone quiet: a volume has thousands.
+    pub(super) fn free_buffers(&mut self) {
+        if !self.is_open() {
+            self.open = BatchBuilder::new(self.base);
+            self.kept.shrink_to_fit();
+        }
+    }
+
+    /// Whether all closed batches are durable.
+    pub(super) fn is_durable(&self, stamp: &Stamp) -> bool {
+        self.base <= stamp.vdl.end
+    }
+
+    pub(super) fn has_laggard(&self, is_up: impl Fn(NodeId) -> bool) -> bool {
+        self.members.iter().any(|member| member.lags(self.base) && is_up(member.holder.node))
     }
 
     pub(super) fn setup(&self) -> &GroupSetup {
@@ -119,12 +181,14 @@ impl Lane {
         members: Members,
     ) -> Option<Lsn> {
         let mut known = std::mem::take(&mut self.members);
-        let mut take = |holder: Holder| {
+        let take = |of @ (_, holder): (usize, Holder)| {
             let stays = known.iter().position(|member| member.holder == holder);
-            let joins = || Member { announce: true, ..Member::new(holder) };
-            stays.map_or_else(joins, |at| known.swap_remove(at))
+            let mut member =
+                stays.map_or_else(|| Member::new(holder, true), |at| known.swap_remove(at));
+            member.is_learning &= joins(&members, of);
+            member
         };
-        self.members = members.holders().map(|(_, holder)| take(holder)).collect();
+        self.members = members.holders().map(take).collect();
         (self.setup.membership, self.setup.members) = (membership, members);
         self.measure::<R>()
     }
@@ -191,7 +255,7 @@ impl Lane {
     pub(super) fn receivers(&self) -> impl Iterator<Item = NodeId> {
         let end = self.first + self.kept.len() as u64;
         let is_due = move |member: &&Member| {
-            !member.refuses && (member.announce || member.next.max(self.first) < end)
+            !member.refuses && (member.awaits_announcement() || member.next.max(self.first) < end)
         };
         self.members.iter().filter(is_due).map(|member| member.holder.node)
     }
@@ -205,6 +269,7 @@ impl Lane {
         self.open_bytes = 0;
         self.base = last;
         self.kept_bytes += bytes.len();
+        self.closed_bytes += bytes.len();
         self.kept.push_back(Closed { last, vdl: stamp.vdl.end, bytes });
     }
 
@@ -216,10 +281,10 @@ impl Lane {
     pub(super) fn announce(&mut self, stamp: &Stamp) -> bool {
         let has_settled = self.has_settled(stamp);
         self.settled = stamp.low_water.min(self.base);
+        let is_first = self.setup.group == GroupId(0);
+        let needed = if is_first { stamp.vdl.end } else { stamp.vdl.end.min(self.base) };
         for member in &mut self.members {
-            let behind = has_settled || member.told < stamp.vdl.end || member.scl < self.base;
-            // One that is being rebuilt has no other occasion to say that it is full.
-            member.announce |= behind || member.full == Some(false);
+            member.announce |= has_settled || member.told < needed || member.lags(self.base);
         }
         self.settled == self.base
     }
@@ -241,7 +306,7 @@ impl Lane {
         let next = self.first + acknowledged as u64;
         if let Some(member) = self.member_mut(node) {
             let full = member.full;
-            *member = Member { scl, full, next, announce: true, ..Member::new(member.holder) };
+            *member = Member { scl, full, next, ..Member::new(member.holder, member.is_learning) };
         }
     }
 
@@ -253,7 +318,7 @@ impl Lane {
         }
         // First of all a link carries an announcement: a wiped member learns from it what it lacks.
         let next = member.next.max(first);
-        let first_of_all = member.announce && member.told == Lsn::ZERO;
+        let first_of_all = member.awaits_announcement() && member.told == Lsn::ZERO;
         let batch = self.kept.get((next - first) as usize).filter(|_| !first_of_all);
         if let Some(batch) = batch {
             let bytes = batch.bytes.clone();
@@ -262,7 +327,7 @@ impl Lane {
             self.trim();
             return Some(bytes);
         }
-        if !std::mem::take(&mut member.announce) {
+        if member.is_learning || !std::mem::take(&mut member.announce) {
             return None;
         }
         member.told = stamp.vdl.end;
@@ -287,6 +352,7 @@ impl Lane {
     pub(super) fn on_ack<R: Rules>(&mut self, node: NodeId, held: Held) -> Option<Lsn> {
         // Nobody holds more than was submitted: what a member claims beyond is not ours to count.
         let scl = held.scl.min(self.open.last());
+        let gcl = self.gcl;
         let member = self.member_mut(node)?;
         if R::COPIES_ARE_NAMED && member.holder.since != held.since {
             // It has yet to hear of its new copy: asked by the history until that one answers.
@@ -294,17 +360,24 @@ impl Lane {
             return None;
         }
         member.full = Some(held.full);
+        let is_copying = member.is_copying();
+        if member.is_learning && (held.full || scl >= gcl) {
+            (member.is_learning, member.announce) = (false, true);
+        }
         if std::mem::take(&mut member.refuses) {
             self.start_over(node);
         }
-        let member = self.member_mut(node).filter(|member| member.scl < scl)?;
-        member.scl = scl;
+        let member = self.member_mut(node).filter(|member| member.scl < scl || is_copying)?;
+        member.scl = member.scl.max(scl);
         self.measure::<R>()
     }
 
-    /// The group's GCL from what its places hold (rule Q6), when it has moved.
+    /// The group's GCL from what its places hold (rules Q6 and V331), when it has moved.
     fn measure<R: Rules>(&mut self) -> Option<Lsn> {
-        let scls = self.members.iter().map(|member| member.scl);
+        let scls = self
+            .members
+            .iter()
+            .map(|member| if member.is_copying() { Lsn::MAX } else { member.scl });
         let places = quorum::by_place(&self.setup.members, scls);
         let gcl = quorum::reached_by(R::WRITE_QUORUM, &places);
         if gcl <= self.gcl {
@@ -344,7 +417,12 @@ impl Lane {
     }
 
     pub(super) fn is_adopted(&self, node: NodeId) -> bool {
-        self.member(node).is_none_or(|member| !member.refuses)
+        self.member(node).is_none_or(|member| !member.refuses && !member.is_learning)
+    }
+
+    /// The members that are to be sent the history, which also asks how far they are.
+    pub(super) fn unadopted(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().map(|member| member.holder.node).filter(|node| !self.is_adopted(*node))
     }
 
     pub(super) fn scl(&self, node: NodeId) -> Lsn {

@@ -1,15 +1,16 @@
 //! The writer: records in, one batch a group out to the holders of its six places, acknowledgements in, VDL out.
 //!
 //! On the commit path. A batch is encoded once and shared by its six sends; an acknowledgement costs
-//! the sorting of six numbers and amortised constant time. Nothing scans what is outstanding, and only
-//! [`Writer::announce`] visits groups that have not changed (rule V321).
+//! the sorting of six numbers and amortised constant time. Nothing scans what is outstanding, and nothing
+//! visits groups that have not changed (rule V321).
 //!
 //! A batch is kept until it is quorate *and* was sent to every member, the latter within
 //! [`KEPT_BYTES_MAX`] a group and [`KEPT_BYTES_ALL_MAX`] in all: a member that falls behind further is filled by its peers. A batch that
 //! is not quorate is never dropped, because nobody else may have it (rule V5).
 //!
-//! Reading order: this file (API), [`lane`] (one group's batches and members), `applied` (borrowed records).
+//! Reading order: this file (API), [`lane`] (one group's batches and members), `applied` (borrowed records), `announce` (empty batches).
 
+mod announce;
 mod applied;
 mod lane;
 
@@ -27,8 +28,10 @@ use lane::{Lane, Stamp};
 
 /// Bytes of quorate batches kept for members that have not been sent them, a group.
 pub const KEPT_BYTES_MAX: usize = 64 << 20;
-/// The same for all groups together, each its share.
+/// The same for all groups together. Those that keep any share it equally.
 pub const KEPT_BYTES_ALL_MAX: usize = 64 << 20;
+/// Bytes of new batches after which the shares are worked out again.
+const SHARE_OUT_EVERY: usize = 256 << 10;
 /// Bytes at which a batch is closed without waiting for a flush: no more than a node takes in at once where several
 /// volumes write, so that none waits long for another's.
 pub const BATCH_BYTES_TARGET: usize = 64 << 10;
@@ -97,6 +100,17 @@ pub struct Writer<R: Rules = Sound> {
     moving: BTreeSet<GroupId>,
     /// Groups with batches above the low-water mark that they were last announced.
     unsettled: BTreeSet<GroupId>,
+    /// Groups with batches that they have not been told are durable.
+    untold: BTreeSet<GroupId>,
+    /// Groups of which a reachable member may be behind.
+    lagging: BTreeSet<GroupId>,
+    /// Groups that may keep batches, and the bytes of batches closed since their shares were worked out.
+    keeping: BTreeSet<GroupId>,
+    unshared_bytes: usize,
+    /// Groups with a joining member.
+    joint: BTreeSet<GroupId>,
+    /// Members that may want the history.
+    refusing: BTreeSet<(NodeId, GroupId)>,
     lanes: BTreeMap<GroupId, Lane>,
     links: BTreeMap<NodeId, Link>,
     state: WriterState,
@@ -107,7 +121,7 @@ pub struct Writer<R: Rules = Sound> {
 #[derive(Default)]
 struct Link {
     up: bool,
-    groups: Vec<GroupId>,
+    groups: BTreeSet<GroupId>,
     /// Those that may have something to send.
     due: BTreeSet<GroupId>,
     /// From where on in `due` the next send is looked for, so that all get their turn.
@@ -146,13 +160,18 @@ impl<R: Rules> Writer<R> {
             open: BTreeSet::new(),
             moving: BTreeSet::new(),
             unsettled: BTreeSet::new(),
+            untold: BTreeSet::new(),
+            lagging: BTreeSet::new(),
+            keeping: BTreeSet::new(),
+            unshared_bytes: 0,
+            joint: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             lanes: BTreeMap::new(),
             links: BTreeMap::new(),
             state: WriterState::Running,
             rules: PhantomData,
         };
-        groups.into_iter().for_each(|group| writer.know_group(group));
-        writer.share_out();
+        groups.into_iter().for_each(|group| writer.add_group(group));
         writer
     }
 
@@ -161,23 +180,40 @@ impl<R: Rules> Writer<R> {
     /// # Panics
     /// When the group exists already.
     pub fn add_group(&mut self, setup: GroupSetup) {
-        self.know_group(setup);
-        self.share_out();
+        let group = setup.group;
+        self.ledger.add_group(group, setup.tail);
+        if setup.tail > Lsn::ZERO {
+            self.unsettled.insert(group);
+        }
+        self.lanes.insert(group, Lane::new(setup));
+        self.know_members(group);
+        self.wake(group);
+    }
+
+    fn know_members(&mut self, group: GroupId) {
+        let Some(lane) = self.lanes.get(&group) else { return };
+        self.refusing.extend(lane.unadopted().map(|node| (node, group)));
+        let members = &lane.setup().members;
+        for (_, holder) in members.holders() {
+            self.links.entry(holder.node).or_default().groups.insert(group);
+        }
+        match members.places().iter().any(|place| place.joining.is_some()) {
+            true => self.joint.insert(group),
+            false => self.joint.remove(&group),
+        };
+        self.lagging.insert(group);
     }
 
     /// What is kept for laggards is bounded whatever the number of groups.
     fn share_out(&mut self) {
-        let share = KEPT_BYTES_MAX.min(KEPT_BYTES_ALL_MAX / self.lanes.len().max(1));
-        self.lanes.values_mut().for_each(|lane| lane.set_kept_max(share));
-    }
-
-    fn know_group(&mut self, setup: GroupSetup) {
-        self.ledger.add_group(setup.group, setup.tail);
-        for (_, holder) in setup.members.holders() {
-            self.links.entry(holder.node).or_default().groups.push(setup.group);
+        self.unshared_bytes = 0;
+        self.keeping.retain(|group| self.lanes.get(group).is_some_and(Lane::keeps));
+        let share = KEPT_BYTES_MAX.min(KEPT_BYTES_ALL_MAX / self.keeping.len().max(1));
+        for group in &self.keeping {
+            if let Some(lane) = self.lanes.get_mut(group) {
+                lane.set_kept_max(share);
+            }
         }
-        self.unsettled.insert(setup.group);
-        self.lanes.insert(setup.group, Lane::new(setup));
     }
 
     /// Notes which nodes a group has something for.
@@ -193,6 +229,12 @@ impl<R: Rules> Writer<R> {
     fn closed(&mut self, group: GroupId) {
         self.moving.insert(group);
         self.unsettled.insert(group);
+        self.untold.insert(group);
+        self.keeping.insert(group);
+        self.unshared_bytes += self.lanes.get_mut(&group).map_or(0, Lane::take_closed_bytes);
+        if self.unshared_bytes >= SHARE_OUT_EVERY {
+            self.share_out();
+        }
         self.wake(group);
     }
 
@@ -235,13 +277,12 @@ impl<R: Rules> Writer<R> {
         };
         for (_, holder) in lane.setup().members.holders() {
             if let Some(link) = self.links.get_mut(&holder.node) {
-                link.groups.retain(|other| *other != group);
+                link.groups.remove(&group);
             }
+            self.refusing.remove(&(holder.node, group));
         }
         let gcl = lane.set_members::<R>(membership, members);
-        for (_, holder) in members.holders() {
-            self.links.entry(holder.node).or_default().groups.push(group);
-        }
+        self.know_members(group);
         self.wake(group);
         gcl.is_some_and(|gcl| self.advance(group, gcl))
     }
@@ -307,57 +348,6 @@ impl<R: Rules> Writer<R> {
         }
     }
 
-    /// Tells the durable point, by an empty batch, to every member whose last batch told an older
-    /// one; and asks so how far those are that are not known to hold everything sent, because a gap
-    /// that gossip fills is acknowledged only when the writer speaks again. To be called every few
-    /// milliseconds while something is not durable, and now and then when idle.
-    pub fn announce(&mut self) {
-        let groups: Vec<GroupId> = self.lanes.keys().copied().collect();
-        groups.into_iter().for_each(|group| self.announce_to(group));
-    }
-
-    /// [`Writer::announce`], but only to the groups of which the low-water mark has passed more; true if there are any.
-    #[doc(hidden)]
-    pub fn announce_low_water(&mut self) -> bool {
-        let groups: Vec<GroupId> = self.newly_settled().collect();
-        groups.iter().for_each(|group| self.announce_to(*group));
-        !groups.is_empty()
-    }
-
-    fn newly_settled(&self) -> impl Iterator<Item = GroupId> {
-        let has_settled = |group: &GroupId| {
-            self.lanes.get(group).is_some_and(|lane| lane.has_settled(&self.stamp))
-        };
-        self.unsettled.iter().copied().filter(has_settled)
-    }
-
-    fn announce_to(&mut self, group: GroupId) {
-        if self.lanes.get_mut(&group).is_some_and(|lane| lane.announce(&self.stamp)) {
-            self.unsettled.remove(&group);
-        }
-        self.wake(group);
-    }
-
-    /// Whether the low-water mark has passed more of some group since the last [`Writer::announce`].
-    /// The members of a quiet group compact it only once they know.
-    #[must_use]
-    pub fn has_unannounced_low_water(&self) -> bool {
-        self.newly_settled().next().is_some()
-    }
-
-    /// Has the node asked by an announcement how far it is, though nothing may be new: what it answers
-    /// tells that it lives, and how quickly.
-    pub fn ask(&mut self, node: NodeId) {
-        let Some(link) = self.links.get(&node) else { return };
-        let lane = link.groups.iter().find(|group| !self.is_rebuilt(**group, node)).copied();
-        if let Some((group, lane)) =
-            lane.and_then(|group| Some((group, self.lanes.get_mut(&group)?)))
-        {
-            lane.ask(node);
-            self.wake(group);
-        }
-    }
-
     /// Whether the node has said that its copy of a group is being rebuilt.
     #[must_use]
     pub fn is_rebuilt(&self, group: GroupId, node: NodeId) -> bool {
@@ -376,9 +366,13 @@ impl<R: Rules> Writer<R> {
         let link = self.links.entry(node).or_default();
         link.up = true;
         link.due.extend(&link.groups);
+        self.lagging.extend(&link.groups);
         for group in &link.groups {
             if let Some(lane) = self.lanes.get_mut(group) {
                 lane.start_over(node);
+                if lane.is_adopted(node) {
+                    self.refusing.remove(&(node, *group));
+                }
             }
         }
     }
@@ -427,8 +421,16 @@ impl<R: Rules> Writer<R> {
         let Some(lane) = self.lanes.get_mut(&group) else { return false };
         let was_adopted = lane.is_adopted(node);
         let gcl = lane.on_ack::<R>(node, held);
+        if !lane.is_adopted(node) {
+            self.refusing.insert((node, group));
+        } else if !was_adopted {
+            self.refusing.remove(&(node, group));
+        }
         if !was_adopted {
             self.wake(group);
+        }
+        if !was_adopted || !held.full {
+            self.lagging.insert(group);
         }
         gcl.is_some_and(|gcl| self.advance(group, gcl))
     }
@@ -456,11 +458,13 @@ impl<R: Rules> Writer<R> {
             Refusal::Hydrating(_) => {
                 if let Some(lane) = self.lanes.get_mut(&group) {
                     lane.set_lost(node);
+                    self.refusing.insert((node, group));
                 }
             }
             _ => {
                 if let Some(lane) = self.lanes.get_mut(&group) {
                     lane.set_refuses(node);
+                    self.refusing.insert((node, group));
                 }
             }
         }
@@ -470,11 +474,9 @@ impl<R: Rules> Writer<R> {
     /// Members on reachable nodes that must be sent [`Writer::adopt_message`], now and again until
     /// they have reported.
     pub fn to_adopt(&self) -> impl Iterator<Item = (NodeId, GroupId)> {
-        self.links.iter().filter(|(_, link)| link.up).flat_map(|(node, link)| {
-            let lagging = |group: &&GroupId| {
-                self.lanes.get(group).is_some_and(|lane| !lane.is_adopted(*node))
-            };
-            link.groups.iter().filter(lagging).map(|group| (*node, *group))
+        self.refusing.iter().copied().filter(|(node, group)| {
+            self.links.get(node).is_some_and(|link| link.up)
+                && self.lanes.get(group).is_some_and(|lane| !lane.is_adopted(*node))
         })
     }
 
@@ -540,9 +542,23 @@ impl<R: Rules> Writer<R> {
     /// Joining holders that have all of their group: whom the control plane may give the place to, in
     /// this epoch and out of this member set (rule V16).
     pub fn filled(&self) -> impl Iterator<Item = (GroupId, MembershipEpoch, NodeId)> {
-        self.lanes.iter().flat_map(|(group, lane)| {
-            lane.filled().map(|node| (*group, lane.setup().membership, node))
+        self.joint.iter().filter_map(|group| self.lanes.get(group)).flat_map(|lane| {
+            lane.filled().map(|node| (lane.setup().group, lane.setup().membership, node))
         })
+    }
+
+    /// One group and its members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn group(&self, group: GroupId) -> Option<&GroupSetup> {
+        self.lanes.get(&group).map(Lane::setup)
+    }
+
+    /// The reachable nodes that [`Writer::poll_send`] may have something for.
+    #[doc(hidden)]
+    pub fn receivers(&self) -> impl Iterator<Item = NodeId> {
+        let due = self.links.iter().filter(|(_, link)| link.up && !link.due.is_empty());
+        due.map(|(node, _)| *node)
     }
 
     /// The groups and their members.
@@ -566,6 +582,8 @@ impl<R: Rules> Writer<R> {
             lane.invariants(self.ledger.gcl(*group), last_part);
             assert!(!lane.is_open() || self.open.contains(group));
             assert!(!lane.has_settled(&self.stamp) || self.unsettled.contains(group));
+            assert!(!lane.keeps() || self.keeping.contains(group));
+            assert!(lane.unadopted().all(|node| self.refusing.contains(&(node, *group))));
             assert!(lane.receivers().all(|node| self.links[&node].due.contains(group)));
         }
     }

@@ -77,6 +77,27 @@ fn a_joint_place_counts_for_writing_only_when_both_its_holders_have_the_record()
 }
 
 #[test]
+fn a_copy_costs_no_fault_tolerance_and_cannot_become_full_meanwhile() {
+    let mut writer = writer();
+    let copied = submit(&mut writer);
+    (0..6).for_each(|index| ack(&mut writer, index, copied, FIRST));
+    writer.set_members(GROUP, SECOND, joint(SECOND));
+    let mut commit = |joiner_has: Lsn| {
+        writer.on_ack(node(6), GROUP, EPOCH, Held { scl: joiner_has, since: SECOND, full: false });
+        let end = submit(&mut writer);
+        [0, 1, 2, 5].into_iter().for_each(|index| ack(&mut writer, index, end, FIRST));
+        writer.announce();
+        let sent = std::iter::from_fn(|| writer.poll_send(node(6)));
+        let batches: Vec<_> = sent.map(|bytes| wire::Batch::decode(bytes).unwrap()).collect();
+        (end, writer.vdl().end == end, batches.iter().any(|batch| batch.parts.is_empty()))
+    };
+    let (end, is_durable, is_announced) = commit(Lsn::ZERO);
+    assert!(is_durable && !is_announced);
+    let (_, is_durable, is_announced) = commit(end);
+    assert!(!is_durable && is_announced);
+}
+
+#[test]
 fn four_other_places_are_enough_while_one_is_joint() {
     let mut writer = writer();
     writer.set_members(GROUP, SECOND, joint(SECOND));
@@ -158,14 +179,14 @@ fn a_joining_holder_may_take_over_when_it_is_full_and_has_what_is_quorate() {
 }
 
 #[test]
-fn a_joining_holder_is_sent_what_is_kept_after_an_announcement() {
+fn a_joining_holder_is_sent_what_is_kept_and_no_announcement_yet() {
     let mut writer = writer();
     submit(&mut writer);
     writer.set_members(GROUP, SECOND, joint(SECOND));
     let sent: Vec<_> = std::iter::from_fn(|| writer.poll_send(node(6)))
         .map(|bytes| Batch::decode(bytes).unwrap().parts.len())
         .collect();
-    assert_eq!(sent, [0, 1]);
+    assert_eq!(sent, [1]);
 }
 
 fn report(scl: u64, since: MembershipEpoch) -> SegmentReport {

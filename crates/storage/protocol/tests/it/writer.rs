@@ -213,7 +213,7 @@ fn an_idle_writer_tells_the_durable_point_and_asks_those_behind() {
     ack(&mut writer, 0..4, ONE, end);
     writer.announce();
     let told = sent(&mut writer, 0);
-    assert_eq!(told.len(), 2, "one announcement a group");
+    assert_eq!(told.len(), 1, "the other group has not changed");
     assert!(told.iter().all(|batch| batch.parts.is_empty() && batch.header.vdl.end == end));
     writer.announce();
     assert!(sent(&mut writer, 0).is_empty(), "nothing new to tell");
@@ -230,7 +230,7 @@ fn a_group_added_while_running_takes_parts_at_once() {
     let end = submit(&mut writer, &[ONE, GroupId(2)]);
     writer.flush();
     let batches = sent(&mut writer, 3);
-    let first = batches.iter().find(|batch| batch.header.segment.group == GroupId(2)).unwrap();
+    let first = batches.iter().rfind(|batch| batch.header.segment.group == GroupId(2)).unwrap();
     assert_eq!(first.header.base, Lsn::ZERO);
     ack(&mut writer, 0..4, ONE, end);
     assert_eq!(writer.vdl().end, Lsn(110));
@@ -296,22 +296,22 @@ fn a_batch_closed_by_its_size_carries_the_watermark_of_all_that_it_holds() {
 #[test]
 fn what_is_kept_for_a_laggard_is_bounded_in_all_groups_together() {
     let body = incompressible((1 << 20) - 1_000);
-    for (groups, kept) in [(8, 8), (16, 4), (64, 1)] {
-        let setups = (0..groups).map(|group| setup(GroupId(group))).collect();
+    for (written, kept) in [(1, 10), (8, 8), (16, 4), (64, 1)] {
+        let setups = (0..64).map(|group| setup(GroupId(group))).collect();
         let vdl = Span { start: Lsn(92), end: Lsn(100) };
         let mut writer = Writer::new(VolumeId(1), EPOCH, setups, vdl, 7);
         (0..5).for_each(|index| writer.link_up(node(index)));
-        for _ in 0..10 {
+        for group in [0; 10].into_iter().chain(1..written).map(GroupId) {
             let last = writer.submitted();
             let span = Span { start: last.end, end: last.end.plus(1 << 20) };
-            let parts = vec![(ONE, Vec::new(), body.clone())];
+            let parts = vec![(group, Vec::new(), body.clone())];
             writer.submit(Record { span, prev: last.start, parts }, 7);
             writer.flush();
             (0..5).for_each(|index| drop(sent(&mut writer, index)));
-            ack(&mut writer, 0..5, ONE, span.end);
+            ack(&mut writer, 0..5, group, span.end);
         }
         writer.link_up(node(5));
-        assert_eq!(ends(&sent(&mut writer, 5), ONE).len(), kept, "{groups} groups");
+        assert_eq!(ends(&sent(&mut writer, 5), ONE).len(), kept, "{written} groups");
     }
 }
 

@@ -30,6 +30,16 @@ fn extension() -> impl Strategy<Value = Extension> {
             .prop_map(|(report, batches)| Extension::Packed { report, batches }),
         (segment(), bytes()).prop_map(|(segment, job)| Extension::Save { segment, job }),
         bytes().prop_map(Extension::Saving),
+        (segment(), any::<(u64, u64)>()).prop_map(|(segment, (run, revision))| {
+            Extension::AskChanges { volume: segment.volume, run, revision }
+        }),
+        (any::<(u64, u64, bool)>(), vec(history(), 0..3), vec((segment(), report()), 0..3))
+            .prop_map(|((run, revision, is_whole), histories, reports)| {
+                let gone = reports.iter().map(|(segment, _)| segment.group).collect();
+                let numbered = reports.into_iter().zip(0..);
+                let reports = numbered.map(|((of, report), at)| (of.group, at, report)).collect();
+                Extension::Changes { run, revision, is_whole, histories, reports, gone }
+            }),
         (segment(), any::<[u64; 2]>(), vec(any::<[u8; PageKey::SIZE]>(), 0..4)).prop_map(
             |(segment, [read_point, complete_to], keys)| Extension::ReadPacked {
                 segment,
