@@ -59,6 +59,11 @@ impl Options {
         self.flush_total_bytes.saturating_mul(BACKLOG_TOTALS)
     }
 
+    /// The share of the page files' indexes: most of the spare one.
+    pub(crate) fn index_bytes_max(&self) -> u64 {
+        self.memory_bytes() / 10
+    }
+
     /// Bytes of backup objects that are cached for reads.
     pub(crate) fn image_cache_bytes(&self) -> u64 {
         self.backlog_bytes_max() / 8 * 3

@@ -108,6 +108,20 @@ impl Store {
         stats
     }
 
+    /// The memory of the page files' indexes, and how often one was read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn index_stats(&self) -> (u64, u64) {
+        let indexes = &self.descriptors.indexes;
+        (indexes.bytes(), indexes.loads.load(Ordering::Relaxed))
+    }
+
+    /// Replaces the indexes' share of the memory budget, for tests.
+    #[doc(hidden)]
+    pub fn limit_indexes(&self, bytes: u64) {
+        self.descriptors.indexes.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
     /// What each segment takes on the disk.
     #[must_use]
     pub fn usage(&self) -> Vec<Usage> {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use env::{File, Mode, recipes};
 use types::{Lsn, SegmentId};
 
+use super::changes;
 use crate::codec::Malformed;
 use crate::compaction::Work;
 use crate::error::StoreError;
@@ -67,6 +68,10 @@ pub struct Install {
     throttle: Arc<Throttle>,
     claim: Claim,
     source: Manifest,
+    /// Up to here the segment's own files are kept (S42).
+    kept_until: Option<Lsn>,
+    /// Takes the place of the source's delta layer that begins below that position.
+    trimmed: Option<Arc<PageFile>>,
     /// The files that are copied, each once, as the source has them.
     wanted: Vec<FileMeta>,
     /// The number here of each of the source's files.
@@ -184,7 +189,8 @@ impl Store {
         Ok(Hold::on(&segment))
     }
 
-    /// Begins to copy a segment that is held here, blank or damaged, from a peer's manifest.
+    /// Begins to copy a segment that is held here from a peer's manifest: all of it if it is blank or damaged, and otherwise
+    /// the files that have changed.
     ///
     /// # Errors
     /// When the manifest is malformed or of another segment, or outdated, or there is no room for its files.
@@ -206,9 +212,11 @@ impl Store {
         self.abandon_merge(&mut work)?;
         // Obsolete files are removed once more later, which is no error.
         self.sweep_dir(&work, &segment)?;
+        let kept_until = changes::kept_until(&segment.read(), &source);
+        let lacking = source.files.iter().filter(|file| kept_until < Some(file.high));
         let mut seen = BTreeSet::new();
         let distinct: Vec<FileMeta> =
-            source.files.iter().copied().filter(|file| seen.insert(file.number)).collect();
+            lacking.copied().filter(|file| seen.insert(file.number)).collect();
         let is_local = |file: &FileMeta| !source.addresses.contains_key(&file.number);
         let wanted: Vec<FileMeta> = distinct.iter().copied().filter(is_local).collect();
         let needed = wanted.iter().fold(0, |sum: u64, file| sum.saturating_add(file.stored));
@@ -247,6 +255,8 @@ impl Store {
             throttle: Arc::clone(&self.throttle),
             claim,
             source,
+            kept_until,
+            trimmed: None,
             wanted,
             numbers,
             remote,
@@ -263,14 +273,15 @@ impl Store {
     /// Poisoned.
     pub fn abandon_install(&self, install: Install) -> Result<(), StoreError> {
         self.check()?;
-        let Install { segment, targets, files, .. } = install;
+        let Install { segment, targets, files, trimmed, .. } = install;
         // Held to the end: another segment of its name would give its files the same names.
         let _work = self.work(segment.id);
         if self.still_held(&segment).is_err() {
             return Ok(());
         }
         let coming = targets.iter().map(|(meta, _)| file_name(meta.number));
-        let names: Vec<String> = files.iter().map(|(file, _)| file.name()).chain(coming).collect();
+        let here = files.iter().map(|(file, _)| file).chain(&trimmed);
+        let names: Vec<String> = here.map(|file| file.name()).chain(coming).collect();
         recipes::remove_all(&*self.disk, &segment.dir, &names).map_err(|error| self.fatal(&error))
     }
 
@@ -279,9 +290,9 @@ impl Store {
     ///
     /// # Errors
     /// When something is missing; the segment is as before, and what has come is removed.
-    pub fn finish_install(&self, install: Install) -> Result<Lsn, StoreError> {
+    pub fn finish_install(&self, mut install: Install) -> Result<Lsn, StoreError> {
         self.check()?;
-        match self.adopt(&install) {
+        match self.adopt(&mut install) {
             // The manifest may name the files already.
             Err(error @ StoreError::Poisoned(_)) => Err(error),
             Err(error) => self.abandon_install(install).and(Err(error)),
@@ -289,23 +300,39 @@ impl Store {
         }
     }
 
-    fn adopt(&self, install: &Install) -> Result<Lsn, StoreError> {
-        let Install { segment, source, targets, files, numbers, remote, .. } = install;
+    fn adopt(&self, install: &mut Install) -> Result<Lsn, StoreError> {
+        let Install { segment, source, targets, files, numbers, remote, trimmed, .. } = install;
+        let kept_until = install.kept_until;
         if let Some((meta, _)) = targets.front() {
             return Err(StoreError::Invalid(format!("file {} is not complete", meta.number)));
         }
-        for (_, file) in files {
+        let is_across = |file: &FileMeta| kept_until.is_some_and(|at| changes::is_across(file, at));
+        for (_, file) in files.iter().filter(|(file, _)| !is_across(&file.meta)) {
             file.sync().map_err(|error| self.unless_full(&error))?;
         }
-        let here = files.iter().map(|(file, _)| file).chain(remote);
+        let here = files.iter().map(|(file, _)| file).chain(remote.iter());
         let here: BTreeMap<u64, _> = here.map(|file| (file.meta.number, file)).collect();
-        let entry = |meta: &FileMeta| Arc::new(here[&numbers[&meta.number]].with_keys_of(meta));
-        let files = source.files.iter().map(entry).collect();
         let mut work = self.work(segment.id);
         // It may have been dropped meanwhile, and its directory be gone: no error of the disk.
         self.still_held(segment)?;
         // One may have begun since the copy did, of files that are no longer the segment's.
         self.abandon_merge(&mut work)?;
+        let across = here.values().find(|file| is_across(&file.meta)).map(|file| Arc::clone(file));
+        if let Some((layer, position)) = across.as_ref().zip(kept_until) {
+            *trimmed = self.trim(segment, layer, position)?;
+        }
+        let copied = |entry: &FileMeta| match is_across(entry) {
+            true => trimmed.clone(),
+            false => Some(Arc::new(here.get(numbers.get(&entry.number)?)?.with_keys_of(entry))),
+        };
+        let files = if kept_until.is_none() {
+            source.files.iter().map(|entry| copied(entry).expect("all were copied")).collect()
+        } else if changes::kept_until(&segment.read(), source) == kept_until {
+            let own = segment.read().files.to_vec();
+            changes::combine(&own, &source.files, copied)?
+        } else {
+            return Err(StoreError::Invalid("the segment's files changed during the copy".into()));
+        };
         self.disk.sync_dir(&segment.dir).map_err(|error| self.fatal(&error))?;
         let flushed = source.flushed;
         {
@@ -319,6 +346,7 @@ impl Store {
         }
         let change = NewFiles { files, flushed, horizon: source.horizon };
         self.commit(&mut work, segment, change, Vec::new())?;
+        work.remove_later(across.as_slice());
         let mut index = segment.write();
         index.lost = None;
         index.count_files();

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use env::{Disk, DiskError, File, Mode};
 
+use super::indexes::Indexes;
 use crate::sync::lock;
 
 /// Half of the usual soft limit. Opening a file costs less than reading one block of it.
@@ -21,6 +22,7 @@ struct Slot {
 /// The open page files of one store.
 pub(crate) struct Descriptors {
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) indexes: Indexes,
     /// The next one to be considered for closing is first. Locked before a slot.
     open: Mutex<VecDeque<Weak<Mutex<Slot>>>>,
 }
@@ -32,8 +34,12 @@ pub(crate) struct Descriptor {
 }
 
 impl Descriptors {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Arc<Descriptors> {
-        Arc::new(Descriptors { disk, open: Mutex::default() })
+    pub(crate) fn new(disk: Arc<dyn Disk>, index_bytes_max: u64) -> Arc<Descriptors> {
+        Arc::new(Descriptors {
+            disk,
+            indexes: Indexes::new(index_bytes_max),
+            open: Mutex::default(),
+        })
     }
 
     /// Takes over a file that is open.
@@ -69,6 +75,10 @@ impl Descriptors {
 }
 
 impl Descriptor {
+    pub(super) fn indexes(&self) -> &Indexes {
+        &self.all.indexes
+    }
+
     /// The file, which stays open while the caller holds it.
     pub(crate) fn get(&self, path: &Path) -> Result<Arc<dyn File>, DiskError> {
         let mut slot = lock(&self.slot);

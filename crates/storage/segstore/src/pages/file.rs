@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use super::deletes::Deletes;
 use super::descriptors::{Descriptor, Descriptors};
 use super::file_key::FileKey;
 use super::format::{Decoded, Format, plain_length};
+use super::indexes::{Charge, Indexed, Indexes};
 use super::medium::{Medium, ReadRange, read_backup};
 use super::meta::{FileMeta, file_name};
 use super::ranges::{BlockRange, Entries, Ranges};
@@ -29,6 +31,9 @@ use crate::sync::lock;
 
 /// More blocks of one key are searched instead of read one by one.
 const WALKED_BLOCKS_MAX: usize = 8;
+
+/// Memory of the block that a file keeps beside its index, about.
+const RECENT_BYTES: usize = 32 << 10;
 
 /// Most bytes read at once.
 const BYTES_MAX: u64 = 8 << 20;
@@ -45,11 +50,24 @@ struct Shared {
     path: PathBuf,
     format: Format,
     loaded: Mutex<Option<Arc<Loaded>>>,
+    was_used: AtomicBool,
     /// The block looked up last, by its offset: the file never changes, and scans and neighbouring
     /// reads ask for it again.
     recent: Mutex<Option<(u64, Entries)>>,
     ranges: Ranges,
     bad: Mutex<Bad>,
+}
+
+impl Indexed for Shared {
+    fn evict(&self) -> bool {
+        let Ok(mut loaded) = self.loaded.try_lock() else { return false };
+        // A repair may rely on an index that cannot be read again.
+        if self.was_used.swap(false, Relaxed) || lock(&self.bad).why().is_some() {
+            return false;
+        }
+        (*loaded, *lock(&self.recent)) = (None, None);
+        true
+    }
 }
 
 /// What lookups need in memory.
@@ -58,6 +76,7 @@ pub(crate) struct Loaded {
     pub(super) filter: Bytes,
     pub(crate) deletes: Deletes,
     pub(super) footer: Footer,
+    _charge: Option<Charge>,
 }
 
 impl Loaded {
@@ -86,8 +105,8 @@ impl PageFile {
     }
 
     fn on(medium: Medium, path: PathBuf, format: Format, meta: FileMeta) -> PageFile {
-        let (loaded, recent, ranges, bad) = Default::default();
-        let shared = Shared { medium, path, format, loaded, recent, ranges, bad };
+        let (loaded, was_used, recent, ranges, bad) = Default::default();
+        let shared = Shared { medium, path, format, loaded, was_used, recent, ranges, bad };
         PageFile { meta, shared: Arc::new(shared) }
     }
 
@@ -241,13 +260,23 @@ impl PageFile {
     pub(crate) fn load(&self) -> Result<Arc<Loaded>, StoreError> {
         let mut place = lock(&self.shared.loaded);
         if let Some(loaded) = &*place {
+            self.shared.was_used.store(true, Relaxed);
             return Ok(Arc::clone(loaded));
         }
         let loaded = Arc::new(self.read_sections().inspect_err(|error| {
             self.note_sections(error);
         })?);
         *place = Some(Arc::clone(&loaded));
+        drop(place);
+        if let Some(indexes) = self.indexes() {
+            indexes.admit(Arc::<Shared>::downgrade(&self.shared));
+        }
         Ok(loaded)
+    }
+
+    fn indexes(&self) -> Option<&Indexes> {
+        let Medium::Disk(descriptor, _) = &self.shared.medium else { return None };
+        Some(descriptor.indexes())
     }
 
     /// A remote file is never damaged: what fails a check is fetched again.
@@ -325,12 +354,10 @@ impl PageFile {
         let (index, deletes) = (section(footer.index)?, section(footer.deletes)?);
         let deletes = block::get_deletes(&deletes).map_err(bad(footer.deletes.offset))?;
         let blocks = block::get_index(&index, self.shared.format.layout, footer.start());
-        Ok(Loaded {
-            blocks: blocks.map_err(bad(footer.index.offset))?,
-            filter: section(footer.filter)?,
-            deletes: Deletes::new(deletes),
-            footer,
-        })
+        let (blocks, filter) = (blocks.map_err(bad(footer.index.offset))?, section(footer.filter)?);
+        let bytes = size_of_val(&*blocks) + filter.len() + size_of_val(&*deletes) + RECENT_BYTES;
+        let _charge = self.indexes().map(|indexes| indexes.charge(bytes as u64));
+        Ok(Loaded { blocks, filter, deletes: Deletes::new(deletes), footer, _charge })
     }
 
     /// The blocks that begin with one of this entry's keys.
@@ -409,18 +436,14 @@ impl PageFile {
     /// Remembers that a block is damaged, and which keys' versions it held: from its first key to the
     /// next block's, both included, since a key's versions may run over several blocks.
     pub(super) fn note_block(&self, at: &BlockAt, error: &StoreError) -> bool {
-        let loaded = self.shared.loaded.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let next = loaded.and_then(|loaded| {
+        if !is_damage(error) || self.fetch_again(&at.bytes()) {
+            return false;
+        }
+        let next = self.load().ok().and_then(|loaded| {
             let next = loaded.blocks.partition_point(|block| block.offset <= at.offset);
             loaded.blocks.get(next).map(|block| after(&block.first))
         });
-        is_damage(error)
-            && !self.fetch_again(&at.bytes())
-            && self.bad().add_block(
-                at.offset,
-                at.first..next.unwrap_or(PageKey::MAX),
-                error.to_string(),
-            )
+        self.bad().add_block(at.offset, at.first..next.unwrap_or(PageKey::MAX), error.to_string())
     }
 
     /// [`PageFile::block`], unless a range read has it or it is the one looked up last.
@@ -453,7 +476,10 @@ impl PageFile {
         }
         let in_memory = self.shared.loaded.try_lock().ok().and_then(|loaded| loaded.clone());
         let loaded = match in_memory {
-            Some(loaded) => loaded,
+            Some(loaded) => {
+                self.shared.was_used.store(true, Relaxed);
+                loaded
+            }
             None if found.only_memory => return Err(not_in_memory()),
             None => self.loaded()?,
         };

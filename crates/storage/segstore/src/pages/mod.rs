@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`version`] and [`deletes`] (what a file holds); [`block`], [`compress`], `file_key` and
 //! [`mod@format`] (how it is stored); [`meta`], `encryption`; [`bad`] (what is damaged), [`ranges`] (many
-//! blocks at once), [`descriptors`], [`remote`], [`medium`], [`mod@file`] (lookups), `stored`;
+//! blocks at once), `indexes`, [`descriptors`], [`remote`], [`medium`], [`mod@file`] (lookups), `stored`;
 //! [`original`], [`writer`], [`cursor`] (reading in order), [`check`] (scrubbing),
 //! `downgrade` (for older nodes); [`stub`] (lazy restores) and [`layers`] (all files of a segment).
 
@@ -18,6 +18,7 @@ mod encryption;
 pub(crate) mod file;
 mod file_key;
 pub(crate) mod format;
+mod indexes;
 pub(crate) mod layers;
 pub(crate) mod medium;
 pub(crate) mod meta;

@@ -112,7 +112,7 @@ impl Store {
         identity.upgrade(&*disk, dir)?;
         let log_dir = dir.join("log");
         let seg_dir = dir.join("seg");
-        let descriptors = Descriptors::new(Arc::clone(&disk));
+        let descriptors = Descriptors::new(Arc::clone(&disk), options.index_bytes_max());
         let mut openings = recover::load_segments(&descriptors, &seg_dir, &keys)?;
         let mut replayed =
             recover::replay_log(&*disk, &log_dir, &seg_dir, (incarnation, &keys), &mut openings)?;

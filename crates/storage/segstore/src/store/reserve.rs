@@ -47,6 +47,13 @@ impl Store {
         self.disk.free_bytes(self.dir()).ok()
     }
 
+    /// Bytes that anybody has used of the store's disk, if the disk tells.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_bytes(&self) -> Option<u64> {
+        self.disk.used_bytes(self.dir())
+    }
+
     /// Whether the store gives up what it can to get free space.
     pub(crate) fn is_low_on_space(&self) -> bool {
         self.reserve.low.load(Ordering::Relaxed)

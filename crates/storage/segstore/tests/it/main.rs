@@ -1,5 +1,6 @@
 //! Integration tests of the segment store, on simulated and real disks.
 
+mod changes;
 mod common;
 mod crash;
 mod damage;
@@ -9,6 +10,7 @@ mod full;
 mod holds;
 mod hydrate;
 mod image;
+mod indexes;
 mod layers;
 mod limits;
 mod long_chains;

@@ -135,6 +135,7 @@ impl World {
 
     fn restart(&mut self) {
         let (store, restored) = open(&self.disk, small()).expect("opens");
+        store.limit_indexes(0);
         self.store = store;
         let told = &restored[0];
         assert_eq!(told.damage, None);

@@ -22,6 +22,7 @@ struct Member {
 fn member(model: &Model, interval: usize, options: Options) -> Member {
     let disk = MemDisk::new();
     let store = create(&disk, options);
+    store.limit_indexes(0);
     let mut done = Model::new();
     for (number, part) in model.parts.iter().enumerate() {
         append_part(&store, part);
