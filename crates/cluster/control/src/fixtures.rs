@@ -45,7 +45,7 @@ pub(crate) fn volume() -> VolumeRecord {
         limit_bytes: None,
         initialized: true,
         writer: Some("w".to_owned()),
-        groups: vec![group(0)],
+        groups: [group(0)].into(),
         pending: None,
         switch: None,
         announced: 0,
@@ -72,4 +72,12 @@ pub(crate) fn registration(name: &str, cluster: Option<ClusterId>) -> NodeRegist
         news: None,
         writers: Vec::new(),
     }
+}
+
+/// A node's heartbeat as 0.1.0 sends it.
+pub(crate) fn report(node: NodeRegistration) -> registry::NodeReport {
+    let heartbeat = registry::NodeHeartbeat { node, summary: None, encryption: None };
+    let mut report = registry::NodeReport::new(heartbeat, Vec::new());
+    report.engines = None;
+    report
 }

@@ -262,7 +262,9 @@ mod tests {
         });
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
-            term.service.register(&registration(node, None), None, None).expect("a new node");
+            term.service
+                .node_heartbeat(&crate::fixtures::report(registration(node, None)))
+                .expect("a new node");
         }
         assert!(hears_most(&term));
         let wish = CreateVolume { name: "main".to_owned(), group_bytes: None, limit_bytes: None };
@@ -270,7 +272,9 @@ mod tests {
             .create_volume(&wish, &registry::EngineVersion::default())
             .expect("there are six");
         for node in ["a3", "a4", "b3", "b4", "c3", "c4", "c5"] {
-            term.service.register(&registration(node, None), None, None).expect("a new node");
+            term.service
+                .node_heartbeat(&crate::fixtures::report(registration(node, None)))
+                .expect("a new node");
         }
         term.service.stop();
         term.leadership.resign();
@@ -279,7 +283,9 @@ mod tests {
         let Ok(Standing::Leads(term)) = one.campaign() else { panic!("it is the only one") };
         assert!(!hears_most(&term));
         for node in ["a1", "a2", "b1", "b2", "c1", "c2"] {
-            term.service.register(&registration(node, None), None, None).expect("it is known");
+            term.service
+                .node_heartbeat(&crate::fixtures::report(registration(node, None)))
+                .expect("it is known");
         }
         assert!(hears_most(&term));
         term.service.stop();

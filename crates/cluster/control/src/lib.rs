@@ -41,6 +41,8 @@ pub use policy::idle_repair::{Caretaker, Desk};
 #[doc(hidden)]
 pub use policy::roles;
 use service::Patience;
+#[doc(hidden)]
+pub use service::fleet::Fleet;
 use store::directory::Home;
 pub use store::meta;
 

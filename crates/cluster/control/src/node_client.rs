@@ -113,7 +113,7 @@ pub(crate) fn orders_for(
     let order = |(volume, group, name): (VolumeId, u32, NodeId)| {
         let node = state.nodes.get(&name)?;
         let record = state.volumes.get(&volume)?;
-        let group = record.all_groups().find(|found| found.id == group)?;
+        let group = record.group(group)?;
         let member = group.holder(name)?;
         let place = segment_place(state, volume, group, member)?;
         let (address, incarnation) = (node.address.clone(), node.incarnation);
@@ -306,5 +306,4 @@ fn call(mut link: Client, message: &Message) -> Result<Incarnation, String> {
     }
 }
 
-#[cfg(test)]
 pub(crate) mod fake;

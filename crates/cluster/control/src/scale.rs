@@ -95,13 +95,13 @@ impl Scale {
     #[must_use]
     pub fn plan(&self, lost: &[NodeId]) -> usize {
         let health = |node: NodeId| if lost.contains(&node) { Health::Lost } else { Health::Alive };
-        let joint = |change: &Change| match change {
-            Change::Volume(volume) => volume.groups.iter().map(|group| group.joining.len()).sum(),
-            _ => 0,
-        };
         let found = |_, _| Found::Well;
         let nodes = Nodes { health: &health, found: &found };
-        replace::plan(&self.state, &nodes).iter().map(joint).sum()
+        let mut state = std::borrow::Cow::Borrowed(&self.state);
+        while let changes @ [_, ..] = &replace::plan(&state, &nodes)[..] {
+            changes.iter().for_each(|change| state.to_mut().apply(change.clone()));
+        }
+        state.volumes.changing().map(|(_, group)| group.joining.len()).sum()
     }
 
     /// What a node is told when there are news.
@@ -153,14 +153,14 @@ impl Scale {
         let mut store = store(dir)?;
         let mut volume = store.load()?.volumes.remove(&VOLUME).context("no volume")?;
         Ok(move || {
-            volume.groups.last_mut().context("no group")?.membership_epoch += 1;
+            volume.groups.get_mut(0).context("no group")?.membership_epoch += 1;
             let changes = [Change::Volume(volume.clone())];
             store.commit(&changes).map_err(|problem| anyhow!(problem.message))
         })
     }
 }
 
-fn store(dir: &Path) -> anyhow::Result<Store> {
+pub(crate) fn store(dir: &Path) -> anyhow::Result<Store> {
     let meta: Arc<dyn MetaStore> = Arc::new(Embedded::open(dir)?);
     match Leadership::take(&meta, "")? {
         Campaign::Won(leadership) => Store::open(meta, Arc::new(leadership)),

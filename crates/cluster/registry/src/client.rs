@@ -51,6 +51,7 @@ pub struct Client {
     node: ureq::Agent,
     /// Longest wait for an election.
     patience: Duration,
+    remembered: Arc<crate::changes::Remembered>,
 }
 
 impl Client {
@@ -78,6 +79,7 @@ impl Client {
             control: agent(Role::Control),
             node: agent(Role::Node),
             patience: CHOSEN_WITHIN,
+            remembered: Arc::default(),
         }
     }
 
@@ -167,7 +169,7 @@ impl Client {
     /// # Errors
     /// `NotFound`, `Deleted`.
     pub fn volume_with_engine(&self, volume: VolumeId) -> Result<WithEngine<VolumeInfo>, Error> {
-        self.get(&format!("/volumes/{volume}"))
+        self.remembered.read(self, volume)
     }
 
     /// All volumes, by name.
@@ -183,7 +185,7 @@ impl Client {
     /// # Errors
     /// `NotFound`.
     pub fn volume(&self, volume: VolumeId) -> Result<VolumeInfo, Error> {
-        self.get(&format!("/volumes/{volume}"))
+        Ok(self.remembered.read(self, volume)?.volume)
     }
 
     /// Where the volume's servers are: at once, or as soon as that is no longer what the answer numbered

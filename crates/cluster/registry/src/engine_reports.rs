@@ -30,13 +30,34 @@ pub struct NodeReport {
     /// The pages that it cannot build. Absent from 0.3.0 and earlier.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unbuildable: Vec<crate::UnbuildablePages>,
+    /// Its disk and its load. This and the next two are absent from 0.3.0 and earlier.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<crate::balance::NodeLoad>,
+    /// Tells this report from its others. A node that sends it takes answers that have only changes.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number: Option<u64>,
+    /// Stands for the list of its segments.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<crate::changes::HeldChanges>,
 }
 
 impl NodeReport {
     /// The heartbeat of a node that can replay these.
     #[must_use]
     pub fn new(heartbeat: NodeHeartbeat, engines: Vec<EngineVersion>) -> NodeReport {
-        NodeReport { heartbeat, engines: Some(engines), free_bytes: None, unbuildable: Vec::new() }
+        let (free_bytes, unbuildable, load, number, changes) = Default::default();
+        NodeReport {
+            heartbeat,
+            engines: Some(engines),
+            free_bytes,
+            unbuildable,
+            load,
+            number,
+            changes,
+        }
     }
 }
 

@@ -5,6 +5,10 @@ use types::{Lsn, VolumeId};
 
 use crate::{Client, Error, text};
 
+/// The name under which the control plane repairs a volume that never had a writer.
+#[doc(hidden)]
+pub const CARETAKER: &str = "caretaker";
+
 /// A volume that has had no writer for a while.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

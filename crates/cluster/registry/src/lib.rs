@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
 //! `engine`, `instances`, `replay`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `fitness`, `start_failures`, `activation`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `fitness`, `start_failures`, `activation`, `balance`, `changes`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod activation;
@@ -16,6 +16,10 @@ pub mod annotations;
 mod backup;
 mod backup_history;
 mod backup_mail;
+#[doc(hidden)]
+pub mod balance;
+#[doc(hidden)]
+pub mod changes;
 mod check;
 mod client;
 mod cluster_states;
@@ -81,7 +85,7 @@ pub use groups::*;
 pub use health::*;
 pub use host_marks::HostMark;
 pub use hosts::*;
-pub use idle::IdleVolume;
+pub use idle::{CARETAKER, IdleVolume};
 pub use instances::*;
 pub use metadata::*;
 pub use nodes::*;

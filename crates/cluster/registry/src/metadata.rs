@@ -130,6 +130,10 @@ impl NodeMetadata {
             volume.groups_used = volume.groups_used.max(copy.group.saturating_add(1));
             volume.note_members(copy.group, copy.membership_epoch);
         }
+        for volume in all.values_mut() {
+            volume.memberships.sort_unstable();
+            volume.memberships.dedup();
+        }
         let older = self.deleted.len().saturating_sub(SUMMARY_DELETIONS_MAX);
         let deleted = self.deleted.iter().skip(older).cloned().collect();
         MetadataSummary { volumes: all.into_values().collect(), deleted }
@@ -165,7 +169,7 @@ pub struct VolumeSummary {
 
 impl VolumeSummary {
     fn note_members(&mut self, group: u32, epoch: u64) {
-        if epoch > crate::first_members() && !self.memberships.contains(&(group, epoch)) {
+        if epoch > crate::first_members() {
             self.memberships.push((group, epoch));
         }
     }

@@ -34,6 +34,8 @@ pub enum ReplayState {
     Paused,
     /// It stands still for no known reason, or keeps losing ground although queries give way.
     Stalled,
+    /// Its servers read as of fixed positions, and follow from there by other means. The hold is that of the oldest.
+    Pinned,
     /// A state that a later version has added.
     #[serde(other)]
     Unknown,
@@ -122,7 +124,17 @@ impl Hold {
     /// How far behind the replica is and why, to follow its name.
     #[must_use]
     pub fn describe_lag(&self) -> String {
+        let time = input::duration::format(Duration::from_secs(self.behind_ms / 1000));
+        let log = input::size::format(self.behind_bytes);
         let why = match self.replay {
+            ReplayState::Pinned if self.behind_ms == 0 => {
+                return format!("runs a server that started {log} of log ago");
+            }
+            ReplayState::Pinned => {
+                return format!(
+                    "has sessions on a server that was replaced {time} ago, and started {log} of log ago"
+                );
+            }
             _ if self.exceeded.is_some() => {
                 "it has reached a limit, and cancels queries in its way"
             }
@@ -131,8 +143,7 @@ impl Hold {
             ReplayState::Stalled => "its replay makes no progress",
             ReplayState::Running | ReplayState::Unknown => "it is catching up",
         };
-        let time = input::duration::format(Duration::from_secs(self.behind_ms / 1000));
-        format!("is {time} and {} of log behind: {why}", input::size::format(self.behind_bytes))
+        format!("is {time} and {log} of log behind: {why}")
     }
 
     /// What the hold takes on the storage nodes, and its limits.
@@ -160,6 +171,30 @@ pub struct ReplayReport {
     pub hold: Option<Hold>,
     /// Why it accepts none yet, if that is known.
     pub obstacle: Option<StartObstacle>,
+    /// The last time that it had other rows than the writer.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub difference: Option<Difference>,
+}
+
+/// A table in which a replica had other rows than the writer.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    pub table: String,
+    /// When it was found, in RFC 3339.
+    pub found: String,
+}
+
+impl Difference {
+    /// To follow the replica's name.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let Difference { table, found } = self;
+        format!(
+            "had other rows than the writer at {found}, and has started again from the volume: table {table}"
+        )
+    }
 }
 
 /// Why a replica is still starting, in its engine's words.
@@ -277,7 +312,8 @@ mod tests {
     fn reports_and_released_heartbeats_are_read_as_each_other() -> serde_json::Result<()> {
         let heartbeat = InstanceHeartbeat::first("r".into(), InstanceRole::Replica, VolumeId(1));
         assert_eq!(from_value::<HeartbeatWithReplay>(to_value(&heartbeat)?)?.replay, None);
-        let replay = Some(ReplayReport { hold: Some(Hold::default()), obstacle: None });
+        let replay =
+            Some(ReplayReport { difference: None, hold: Some(Hold::default()), obstacle: None });
         let report = HeartbeatWithReplay { heartbeat, replay };
         assert_eq!(from_value::<HeartbeatWithReplay>(to_value(&report)?)?, report);
         assert_eq!(from_value::<InstanceHeartbeat>(to_value(&report)?)?, report.heartbeat);

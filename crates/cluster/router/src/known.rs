@@ -142,7 +142,7 @@ impl Follower {
         let id = match self.id {
             Some(id) => id,
             None => {
-                let volumes = self.control.volumes()?;
+                let volumes = self.control.volumes_in_brief()?;
                 let Some(found) = volumes.iter().find(|volume| volume.name == self.volume) else {
                     std::thread::sleep(ASK_AGAIN_AFTER);
                     // A control store that was lost does not know the volume; its servers still run.

@@ -22,6 +22,7 @@ mod net;
 mod node;
 mod read;
 mod repair;
+mod reported;
 mod requester;
 mod run;
 mod seed;

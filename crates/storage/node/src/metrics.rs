@@ -66,6 +66,8 @@ struct StoreGauges {
     unflushed_bytes: Gauge,
     files: Gauge,
     file_bytes: Gauge,
+    index_bytes: Gauge,
+    index_loads: Gauge,
     images: Gauge,
     deltas: Gauge,
     engine_errors: Gauge,
@@ -109,6 +111,8 @@ impl NodeMetrics {
             ),
             files: metrics.gauge("node_page_files", "Number of page files"),
             file_bytes: metrics.gauge("node_page_file_bytes", "Bytes of page files"),
+            index_bytes: metrics.gauge("node_index_bytes", "Memory of the page files' indexes"),
+            index_loads: metrics.gauge("node_index_loads", "Times a page file's index was read"),
             images: metrics.gauge("node_images", "Page images in page files"),
             deltas: metrics
                 .gauge("node_deltas", "Log records in page files not yet applied to a page image"),
@@ -176,8 +180,11 @@ impl NodeMetrics {
         self.full.remove(&labels(segment));
     }
 
-    pub(crate) fn store(&self, stats: &segstore::Stats) {
-        let gauges = &self.store;
+    pub(crate) fn store(&self, store: &segstore::Store) {
+        let (gauges, stats, (index_bytes, index_loads)) =
+            (&self.store, store.stats(), store.index_stats());
+        gauges.index_bytes.set(index_bytes as i64);
+        gauges.index_loads.set(index_loads as i64);
         gauges.log_bytes.set(stats.log_bytes as i64);
         gauges.log_writes.set(stats.log_writes as i64);
         gauges.log_written_bytes.set(stats.log_bytes_written as i64);

@@ -143,11 +143,10 @@ impl Node {
         let looked_at = Arc::downgrade(&shared);
         metrics.look_before_render(move || {
             if let Some(shared) = looked_at.upgrade() {
-                let stats = telemetry::jobs::essential(|| {
+                telemetry::jobs::essential(|| {
                     telemetry::panic_point("store");
-                    shared.store.stats()
+                    shared.metrics.store(&shared.store);
                 });
-                shared.metrics.store(&stats);
             }
         });
 

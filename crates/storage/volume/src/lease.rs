@@ -71,6 +71,17 @@ impl Witnesses {
         let heard = quorum::by_slot(members, |node| self.0.get(&node).copied());
         quorum::reached_by_write_quorum(heard).flatten()
     }
+
+    /// A moment that [`Witnesses::confirmed`] reaches for any group on these nodes: no more of them were heard before it
+    /// than a group can do without.
+    pub(crate) fn confirmed_in_any_group(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> Option<Instant> {
+        let mut heard: Vec<_> = nodes.map(|node| self.0.get(&node).copied()).collect();
+        heard.sort_unstable();
+        *heard.get(quorum::can_lose(types::COPIES))?
+    }
 }
 
 /// The moment that the nodes confirm, from the last ones of the first group and of all groups (rule D300).

@@ -232,6 +232,13 @@ impl VolumeState {
         self.positions_mut().clone()
     }
 
+    /// [`VolumeState::positions`] without the groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn volume_positions(&self) -> Positions {
+        Positions { groups: BTreeMap::new(), ..*self.positions_mut() }
+    }
+
     /// Joining nodes that are whole, for the control plane.
     #[must_use]
     pub fn filled(&self) -> Vec<Filled> {
@@ -294,6 +301,13 @@ impl VolumeState {
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// How many nodes it has had members on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
     /// Notes where a node is; true when that is news.

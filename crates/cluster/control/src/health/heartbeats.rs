@@ -4,7 +4,7 @@
 //! Time is the time for which this process has listened. One that stood still heard nobody, and does not
 //! hold that against them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use registry::{Hold, Order, ReplayReport, WriterHeard};
@@ -53,6 +53,8 @@ pub(crate) struct Heartbeats {
     /// What came with each replica's last heartbeat.
     replays: BTreeMap<String, ReplayReport>,
     nodes: BTreeMap<NodeId, Told>,
+    /// The nodes that have named each volume's writer.
+    hearing: BTreeMap<VolumeId, BTreeSet<NodeId>>,
     /// Who was last told to take over which volume.
     ordered: BTreeMap<VolumeId, (String, u64, Duration)>,
     /// When each volume's epoch was given out, if by this process.
@@ -125,6 +127,7 @@ impl Heartbeats {
             instances: BTreeMap::new(),
             replays: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            hearing: BTreeMap::new(),
             ordered: BTreeMap::new(),
             opened: BTreeMap::new(),
             orders: BTreeMap::new(),
@@ -193,7 +196,9 @@ impl Heartbeats {
         for one in writers {
             let at = now.saturating_sub(Duration::from_millis(one.heard_ms_ago));
             let heard = ByNode { epoch: one.epoch, at, connected: one.connected };
-            told.writers.insert(one.volume, heard);
+            if told.writers.insert(one.volume, heard).is_none() {
+                self.hearing.entry(one.volume).or_default().insert(node);
+            }
         }
     }
 
@@ -205,7 +210,8 @@ impl Heartbeats {
 
     /// How the nodes hear a volume's writer of the current epoch.
     pub(crate) fn data_path(&self, volume: &VolumeRecord) -> DataPath {
-        let by_nodes = self.nodes.values().filter_map(|told| told.writers.get(&volume.id));
+        let hearing = self.hearing.get(&volume.id).into_iter().flatten();
+        let by_nodes = hearing.filter_map(|node| self.nodes.get(node)?.writers.get(&volume.id));
         let heard = by_nodes.filter(|heard| heard.epoch == volume.epoch);
         let connected = heard.clone().filter(|heard| heard.connected).count();
         let silent = |told: &Told| told.silent(volume.id, volume.epoch);
@@ -226,10 +232,10 @@ impl Heartbeats {
     /// group has a write quorum of working nodes, so that another writer could do better.
     pub(crate) fn data_path_of_all_groups(&self, volume: &VolumeRecord) -> DataPath {
         let first = self.data_path(volume);
-        let mut all = first;
-        for group in &volume.groups {
+        let (mut all, reach) = (first, self.reaches(volume));
+        for group in volume.groups.iter() {
             let slots: Vec<Reach> = (0..group.members.len())
-                .map(|slot| holders(group, slot).map(|node| self.reach(volume, node)))
+                .map(|slot| holders(group, slot).map(&reach))
                 .filter_map(|holders| holders.reduce(Reach::and))
                 .collect();
             if !quorum::can_write(slots.iter().filter(|slot| slot.works).count()) {
@@ -251,9 +257,9 @@ impl Heartbeats {
             let heard = self.nodes.get(&node).and_then(|told| told.writers.get(&volume.id));
             heard.is_some_and(|heard| heard.epoch == volume.epoch)
         };
-        let mut longest = Duration::ZERO;
+        let (mut longest, reach) = (Duration::ZERO, self.reaches(volume));
         for (index, group) in volume.groups.iter().enumerate() {
-            let members = group.members.iter().map(|it| (it.node, self.reach(volume, it.node)));
+            let members = group.members.iter().map(|it| (it.node, reach(it.node)));
             let members: Vec<_> = members.collect();
             if !quorum::can_write(members.iter().filter(|(_, reach)| reach.works).count()) {
                 return Duration::ZERO;
@@ -266,6 +272,13 @@ impl Heartbeats {
             longest = longest.max(quorum::reached_by_blocking_set(missed).unwrap_or_default());
         }
         longest
+    }
+
+    /// [`Heartbeats::reach`], worked out once for each node of a large volume.
+    fn reaches<'a>(&'a self, volume: &'a VolumeRecord) -> impl Fn(NodeId) -> Reach + 'a {
+        let nodes = self.nodes.keys().filter(|_| volume.groups.len() > self.nodes.len());
+        let known: HashMap<_, _> = nodes.map(|node| (*node, self.reach(volume, *node))).collect();
+        move |node| known.get(&node).copied().unwrap_or_else(|| self.reach(volume, node))
     }
 
     fn reach(&self, volume: &VolumeRecord, node: NodeId) -> Reach {

@@ -2,6 +2,7 @@
 
 pub(crate) mod forwarders;
 pub(crate) mod heartbeats;
+pub(crate) mod instances;
 pub(crate) mod liveness;
 pub(crate) mod node_starts;
 pub(crate) mod regions;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use registry::{InstanceHeartbeat, NodeRegistration};
+use registry::InstanceHeartbeat;
 use types::{NodeId, VolumeId};
 
 use crate::health::liveness::STALE_AFTER;
@@ -47,7 +47,9 @@ pub(crate) struct Findings {
     began: Instant,
     /// A node suspect for so long is slow; one that was slow within so long is given nothing new.
     patience: Duration,
-    said: BTreeMap<(VolumeId, NodeId), Said>,
+    said: BTreeMap<(NodeId, VolumeId), Said>,
+    /// The nodes that each writer has named.
+    named: BTreeMap<VolumeId, Vec<NodeId>>,
     last_slow: BTreeMap<NodeId, Instant>,
     /// Those that said last that their disks are full.
     full: BTreeSet<NodeId>,
@@ -55,16 +57,16 @@ pub(crate) struct Findings {
 
 impl Findings {
     pub(crate) fn new(patience: Duration, now: Instant) -> Findings {
-        let (said, last_slow, full) = Default::default();
-        Findings { began: now, patience, said, last_slow, full }
+        let (said, named, last_slow, full) = Default::default();
+        Findings { began: now, patience, said, named, last_slow, full }
     }
 
-    /// Takes what a node says of its own disk.
-    pub(crate) fn note_room(&mut self, node: &NodeRegistration) {
-        if !node.disk_full {
-            self.full.remove(&node.name);
-        } else if self.full.insert(node.name) {
-            tracing::warn!(node = %node.name, "node disk is full; it acknowledges no writes until space is freed");
+    /// Notes whether a node's disk is full.
+    pub(crate) fn note_room(&mut self, node: NodeId, is_full: bool) {
+        if !is_full {
+            self.full.remove(&node);
+        } else if self.full.insert(node) {
+            tracing::warn!(%node, "node disk is full; it acknowledges no writes until space is freed");
         }
     }
 
@@ -75,20 +77,23 @@ impl Findings {
 
     /// Takes what a volume's current writer says; what the last one said is forgotten.
     pub(crate) fn note(&mut self, beat: &InstanceHeartbeat, now: Instant) {
-        self.said.retain(|(volume, _), _| *volume != beat.volume);
+        let named = beat.seen.iter().map(|seen| seen.node).collect();
+        for node in self.named.insert(beat.volume, named).unwrap_or_default() {
+            self.said.remove(&(node, beat.volume));
+        }
         for seen in &beat.seen {
             let said = [seen.heard_ms_ago, seen.suspect_ms];
             let [heard, suspect] = said.map(|ms| ms.map(Duration::from_millis));
             if suspect.is_some_and(|long| long >= self.patience) {
                 self.last_slow.insert(seen.node, now);
             }
-            self.said.insert((beat.volume, seen.node), Said { at: now, heard, suspect });
+            self.said.insert((seen.node, beat.volume), Said { at: now, heard, suspect });
         }
     }
 
     /// How the volume's writer finds the node.
     pub(crate) fn of(&self, volume: VolumeId, node: NodeId, now: Instant) -> Found {
-        let said = self.said.get(&(volume, node)).and_then(|said| said.fresh(now));
+        let said = self.said.get(&(node, volume)).and_then(|said| said.fresh(now));
         match said {
             Some(Said { suspect: Some(long), .. }) if long >= self.patience => Found::Slow,
             Some(Said { suspect: Some(_), .. }) => Found::Suspect,
@@ -98,7 +103,7 @@ impl Findings {
     }
 
     fn of_node(&self, node: NodeId, now: Instant) -> impl Iterator<Item = Said> {
-        let said = self.said.iter().filter(move |((_, of), _)| *of == node);
+        let said = self.said.range((node, VolumeId(0))..=(node, VolumeId(u128::MAX)));
         said.filter_map(move |(_, said)| said.fresh(now))
     }
 

@@ -1,20 +1,19 @@
 //! What nodes and writers last told of the volumes: bytes, and who has one open. In memory only: after
 //! a start nothing is known until they have spoken again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use registry::changes::HeldChanges;
 use registry::{Holder, InstanceHeartbeat, InstanceState, NodeSpace, SegmentUse, VolumeUse};
 use telemetry::Metrics;
 use types::{NodeId, VolumeId};
 
+use crate::health::instances::{Heard, Instances};
 use crate::health::liveness::STALE_AFTER;
-use crate::store::state::{State, VolumeRecord};
-
-/// When an instance was heard, and what it said.
-pub(crate) type Heard = (InstanceHeartbeat, Instant);
+use crate::store::state::{GroupKey, State, VolumeRecord};
 
 /// A writer that has, or may have, a volume open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,12 +22,49 @@ pub(crate) struct OpenBy {
     pub seen_ms_ago: u64,
 }
 
+/// A node's segments.
+#[derive(Default)]
+struct Held {
+    /// The number of its last report.
+    number: Option<u64>,
+    segments: BTreeMap<GroupKey, SegmentUse>,
+    volumes: BTreeMap<VolumeId, Sums>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Sums {
+    segments: usize,
+    file_bytes: u64,
+    log_bytes: u64,
+}
+
+impl Held {
+    /// Wrapping, so that an absurd figure leaves the sums again with its segment.
+    fn set(&mut self, key: GroupKey, new: Option<&SegmentUse>) {
+        let old = match new {
+            Some(new) => self.segments.insert(key, new.clone()),
+            None => self.segments.remove(&key),
+        };
+        let sums = self.volumes.entry(key.0).or_default();
+        let of = |one: Option<&SegmentUse>| {
+            one.map_or((0, 0, 0), |one| (1, one.file_bytes, one.log_bytes))
+        };
+        let (old, new) = (of(old.as_ref()), of(new));
+        sums.segments = sums.segments + new.0 - old.0;
+        sums.file_bytes = sums.file_bytes.wrapping_add(new.1).wrapping_sub(old.1);
+        sums.log_bytes = sums.log_bytes.wrapping_add(new.2).wrapping_sub(old.2);
+        if sums.segments == 0 {
+            self.volumes.remove(&key.0);
+        }
+    }
+}
+
 /// The accounts of all volumes.
 pub(crate) struct Accounts {
     started: Instant,
-    held: BTreeMap<NodeId, Vec<SegmentUse>>,
-    /// The bytes of each volume in `held`.
-    stored: BTreeMap<NodeId, BTreeMap<VolumeId, u64>>,
+    held: BTreeMap<NodeId, Held>,
+    /// The copies that do not vote or serve.
+    rebuilding: BTreeSet<(VolumeId, u32, NodeId)>,
     /// Of the nodes that report it.
     free: BTreeMap<NodeId, u64>,
     /// When each volume was last opened: its writer's first heartbeat may still be on its way.
@@ -41,8 +77,8 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
 
 impl Accounts {
     pub(crate) fn new() -> Accounts {
-        let (held, stored, free, opened) = Default::default();
-        Accounts { started: Instant::now(), held, stored, free, opened }
+        let (held, rebuilding, free, opened) = Default::default();
+        Accounts { started: Instant::now(), held, rebuilding, free, opened }
     }
 
     /// How long until a writer that runs has certainly been heard.
@@ -50,14 +86,57 @@ impl Accounts {
         STALE_AFTER.saturating_sub(self.started.elapsed())
     }
 
-    pub(crate) fn note_held(&mut self, node: NodeId, holds: &[SegmentUse]) {
-        let mut stored = BTreeMap::new();
-        for segment in holds {
-            let sum: &mut u64 = stored.entry(segment.volume).or_default();
-            *sum = sum.saturating_add(segment.file_bytes).saturating_add(segment.log_bytes);
+    /// Takes a node's list of segments, from the report with this number.
+    pub(crate) fn note_held(&mut self, node: NodeId, holds: &[SegmentUse], number: Option<u64>) {
+        let listed: BTreeSet<GroupKey> = holds.iter().map(|one| (one.volume, one.group)).collect();
+        let known = self.held.entry(node).or_default().segments.keys();
+        let gone: Vec<GroupKey> = known.filter(|key| !listed.contains(key)).copied().collect();
+        self.update(node, (holds, &gone), number);
+    }
+
+    /// Takes a list's changes; false if the report that they follow is not the last one known here.
+    pub(crate) fn note_changes(
+        &mut self,
+        node: NodeId,
+        changes: &HeldChanges,
+        number: Option<u64>,
+    ) -> bool {
+        let follows = self.held.get(&node).is_some_and(|held| held.number == Some(changes.after));
+        if follows {
+            let gone: Vec<GroupKey> =
+                changes.gone.iter().map(|one| (one.volume, one.group)).collect();
+            self.update(node, (&changes.changed, &gone), number);
         }
-        self.stored.insert(node, stored);
-        self.held.insert(node, holds.to_vec());
+        follows
+    }
+
+    fn update(
+        &mut self,
+        node: NodeId,
+        (changed, gone): (&[SegmentUse], &[GroupKey]),
+        number: Option<u64>,
+    ) {
+        let held = self.held.entry(node).or_default();
+        held.number = number;
+        let changed = changed.iter().map(|one| ((one.volume, one.group), Some(one)));
+        for (key, new) in gone.iter().map(|key| (*key, None)).chain(changed) {
+            held.set(key, new);
+            match new.is_some_and(|new| !new.full) {
+                true => self.rebuilding.insert((key.0, key.1, node)),
+                false => self.rebuilding.remove(&(key.0, key.1, node)),
+            };
+        }
+    }
+
+    /// The node has another disk, of which nothing is known yet.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.note_held(node, &[], None);
+        self.held.remove(&node);
+    }
+
+    /// The volumes of which a node has something.
+    pub(crate) fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = VolumeId> {
+        self.held.get(&node).into_iter().flat_map(|held| held.volumes.keys()).copied()
     }
 
     pub(crate) fn note_free(&mut self, node: NodeId, bytes: Option<u64>) {
@@ -70,7 +149,8 @@ impl Accounts {
     /// The volume's bytes on each of its nodes that reports its free space.
     pub(crate) fn space(&self, volume: VolumeId) -> impl Iterator<Item = NodeSpace> {
         self.free.iter().filter_map(move |(&node, &free_bytes)| {
-            let stored_bytes = *self.stored.get(&node)?.get(&volume)?;
+            let sums = self.held.get(&node)?.volumes.get(&volume)?;
+            let stored_bytes = sums.file_bytes.saturating_add(sums.log_bytes);
             Some(NodeSpace { node, stored_bytes, free_bytes })
         })
     }
@@ -82,15 +162,12 @@ impl Accounts {
 
     /// Whether a node's copy of a group votes and serves, as it last said.
     pub(crate) fn is_whole(&self, volume: VolumeId, group: u32, node: NodeId) -> Option<bool> {
-        let mut held = self.held.get(&node)?.iter();
-        held.find(|one| one.volume == volume && one.group == group).map(|one| one.full)
+        self.held.get(&node)?.segments.get(&(volume, group)).map(|one| one.full)
     }
 
     /// The copies that do not vote or serve, by volume and group.
-    pub(crate) fn rebuilding(&self) -> impl Iterator<Item = (VolumeId, u32, NodeId)> {
-        self.held.iter().flat_map(|(node, held)| {
-            held.iter().filter(|copy| !copy.full).map(|copy| (copy.volume, copy.group, *node))
-        })
+    pub(crate) fn rebuilding(&self) -> &BTreeSet<(VolumeId, u32, NodeId)> {
+        &self.rebuilding
     }
 
     pub(crate) fn note_opened(&mut self, volume: VolumeId, instance: &str) {
@@ -139,18 +216,19 @@ impl Accounts {
         live_bytes: Option<u64>,
         seen: impl Fn(NodeId) -> Option<Duration>,
     ) -> VolumeUse {
-        let telling =
-            self.held.iter().filter(|(_, held)| held.iter().any(|one| one.volume == volume));
+        let telling = self.held.iter().filter(|(_, held)| held.volumes.contains_key(&volume));
         let mut nodes: Vec<NodeId> = holders.chain(telling.map(|(node, _)| *node)).collect();
         nodes.sort_unstable();
         nodes.dedup();
         let holder = |node: NodeId| Holder {
             node,
             seen_ms_ago: seen(node).map(milliseconds),
-            segments: self
-                .held
-                .get(&node)
-                .map(|held| held.iter().filter(|one| one.volume == volume).cloned().collect()),
+            segments: self.held.get(&node).map(|held| {
+                held.segments
+                    .range((volume, 0)..=(volume, u32::MAX))
+                    .map(|(_, one)| one.clone())
+                    .collect()
+            }),
         };
         let holders = nodes.into_iter().map(holder).collect();
         VolumeUse { volume, name, deleted, live_bytes, holders }
@@ -197,17 +275,12 @@ impl VolumeGauges {
     }
 
     /// Shows what is known; a volume that is gone is shown no more.
-    pub(crate) fn show<'a>(
-        &self,
-        state: &State,
-        accounts: &Accounts,
-        instances: impl Iterator<Item = &'a Heard> + Clone,
-    ) {
+    pub(crate) fn show(&self, state: &State, accounts: &Accounts, instances: &Instances) {
         let mut sums: BTreeMap<VolumeId, (u64, u64)> = BTreeMap::new();
-        for one in accounts.held.values().flatten() {
-            let (files, log) = sums.entry(one.volume).or_default();
-            *files += one.file_bytes;
-            *log += one.log_bytes;
+        for (volume, one) in accounts.held.values().flat_map(|held| &held.volumes) {
+            let (files, log) = sums.entry(*volume).or_default();
+            *files = files.saturating_add(one.file_bytes);
+            *log = log.saturating_add(one.log_bytes);
         }
         self.live.clear();
         self.limit.clear();
@@ -221,7 +294,7 @@ impl VolumeGauges {
             if let Some(limit) = volume.limit_bytes {
                 self.limit.get_or_create(&labels).set(limit.cast_signed());
             }
-            if let Some(live) = live_bytes(volume, instances.clone()) {
+            if let Some(live) = live_bytes(volume, instances.of(volume.id)) {
                 self.live.get_or_create(&labels).set(live.cast_signed());
             }
         }

@@ -22,6 +22,7 @@ pub(crate) const RULES: &[Rule] = &[
     Rule::new("POST /nodes", &[Node]).routine(),
     Rule::new("POST /nodes/{name}/failure", &[Node]).routine(),
     Rule::new("GET /health", &[Operator]),
+    Rule::new("GET /balance", &[Operator]),
     Rule::new("POST /backup/heartbeats", &[Node]).routine(),
     Rule::new("POST /backup/requests", &[]).routine(),
     Rule::new("POST /replication/heartbeats", &[Node]).routine(),

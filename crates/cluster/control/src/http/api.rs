@@ -39,6 +39,7 @@ pub(crate) fn routes(service: Arc<Service>) -> Router {
         .route("/nodes/{name}/duty", post(duty))
         .route("/nodes/{name}/failure", post(node_failure))
         .route("/health", get(health))
+        .route("/balance", get(balance).post(pause_balance))
         .route("/topology", get(topology))
         .route("/volumes", get(volumes).post(create_volume))
         .route("/volumes/seeded", post(create_seeded))
@@ -121,12 +122,36 @@ async fn topology(State(service): Shared) -> Response {
     perform(service, |service| Ok(service.topology())).await
 }
 
-async fn volumes(State(service): Shared, caller: Option<Extension<Caller>>) -> Response {
+/// Which volumes and groups are wanted. Without these an answer has all.
+#[derive(Deserialize)]
+struct Selection {
+    name: Option<String>,
+    /// The most groups of each volume.
+    groups: Option<usize>,
+    /// Only the groups that have changed since these news.
+    since: Option<u64>,
+}
+
+type Selected = Result<Query<Selection>, QueryRejection>;
+
+fn selection(query: Selected) -> Result<Selection, Problem> {
+    query
+        .map(|query| query.0)
+        .map_err(|rejection| problem(ProblemCode::Invalid, rejection.body_text()))
+}
+
+async fn volumes(
+    State(service): Shared,
+    caller: Option<Extension<Caller>>,
+    query: Selected,
+) -> Response {
     perform(service, move |service| {
-        // One that has been deleted meanwhile is left out.
-        let volumes = service.volumes().into_iter();
-        let volumes = volumes.filter(|volume| access::may_see(caller.as_deref(), &volume.name));
-        Ok(volumes.filter_map(|volume| service.with_engine(volume).ok()).collect::<Vec<_>>())
+        let Selection { name: wanted, groups, .. } = selection(query)?;
+        let is_wanted = |name: &str| {
+            wanted.as_ref().is_none_or(|wanted| wanted == name)
+                && access::may_see(caller.as_deref(), name)
+        };
+        Ok(service.volumes(is_wanted, groups.unwrap_or(usize::MAX)))
     })
     .await
 }
@@ -138,8 +163,11 @@ async fn create_volume(State(service): Shared, body: Body<WithEngine<CreateVolum
     .await
 }
 
-async fn volume(State(service): Shared, Path(id): Path<String>) -> Response {
-    perform(service, move |service| service.with_engine(service.volume(volume_id(&id)?)?)).await
+async fn volume(State(service): Shared, Path(id): Path<String>, query: Selected) -> Response {
+    perform(service, move |service| {
+        service.volume_changes(volume_id(&id)?, selection(query)?.since)
+    })
+    .await
 }
 
 async fn open(State(service): Shared, Path(id): Path<String>, body: Body<OpenVolume>) -> Response {
@@ -375,8 +403,20 @@ async fn request_backup(State(service): Shared, body: Body<registry::BackupReque
     with_body(service, body, |service, request| service.request_backup(&request)).await
 }
 
-async fn status(State(service): Shared) -> Response {
-    perform(service, |service| Ok(service.status())).await
+async fn status(State(service): Shared, query: Selected) -> Response {
+    perform(service, |service| Ok(service.status(selection(query)?.groups.unwrap_or(usize::MAX))))
+        .await
+}
+
+async fn balance(State(service): Shared) -> Response {
+    perform(service, |service| Ok(service.balance())).await
+}
+
+async fn pause_balance(
+    State(service): Shared,
+    body: Body<registry::balance::PauseBalance>,
+) -> Response {
+    with_body(service, body, |service, request| service.pause_balance(request.paused)).await
 }
 
 async fn unknown() -> Response {

@@ -22,6 +22,7 @@ pub(crate) struct Gauges {
     pub unfit: Gauge,
     pub opens: Counter,
     pub replaced: Counter,
+    pub moved: Counter,
     pub takeovers: Counter,
     pub groups_added: Counter,
     pub deletions: Counter,
@@ -59,6 +60,7 @@ impl Gauges {
             ),
             opens: metrics.counter("control_opens", "Writer epochs issued (volume opens)"),
             replaced: metrics.counter("control_places_replaced", "Member replacements completed"),
+            moved: metrics.counter("control_segments_moved", "Segments that the balancer has moved"),
             takeovers: metrics.counter(
                 "control_takeovers_ordered",
                 "Commands sent to promote an instance to writer",

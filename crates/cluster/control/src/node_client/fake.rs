@@ -1,4 +1,4 @@
-//! Storage nodes for unit tests.
+//! Storage nodes for tests and benchmarks of the control plane.
 
 use std::time::Duration;
 
@@ -28,6 +28,16 @@ impl Nodes for FakeNodes {
         _: Duration,
         _: SegmentId,
         _: MembershipEpoch,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn describe(
+        &self,
+        _: ClusterId,
+        _: (NodeId, &str),
+        _: Duration,
+        _: &registry::VolumeDescription,
     ) -> Result<(), String> {
         Ok(())
     }

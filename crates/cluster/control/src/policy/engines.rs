@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use registry::{EngineProfile, EngineVersion, Problem, ProblemCode};
 
 use crate::error::problem;
-use crate::store::state::{GroupRecord, NodeRecord, State, VolumeRecord};
+use crate::store::state::{GroupList, GroupRecord, NodeRecord, State, VolumeRecord};
+use types::NodeId;
 
 /// Longest list that a node may report.
 const ENGINES_MAX: usize = 64;
@@ -32,11 +33,17 @@ impl<'a> Requirement<'a> {
     /// For a volume that exists. Sixfold 0.2.0 accepted any engine, and a volume of whole pages needs no replay. If one
     /// of its members does without the engine then so can any node, and the volume must still grow and be repaired.
     pub fn of(state: &State, volume: &'a VolumeRecord) -> Requirement<'a> {
-        let members = volume.groups.iter().flat_map(|group| &group.members);
-        let mut nodes = members.filter_map(|member| state.nodes.get(&member.node));
+        let is_member = |node: NodeId| {
+            let mut groups = state
+                .volumes
+                .held_of(node, volume.id)
+                .filter_map(|id| volume.groups.get(id as usize));
+            groups.any(|group| group.members.iter().any(|member| member.node == node))
+        };
+        let mut nodes = state.volumes.nodes_of(volume.id).filter_map(|node| state.nodes.get(&node));
         Requirement {
             engine: &volume.engine,
-            is_waived: nodes.any(|node| !node.can_replay(&volume.engine)),
+            is_waived: nodes.any(|node| !node.can_replay(&volume.engine) && is_member(node.name)),
         }
     }
 
@@ -68,7 +75,7 @@ impl<'a> Requirement<'a> {
     pub fn check_members(
         self,
         state: &State,
-        groups: &[GroupRecord],
+        groups: &GroupList,
         code: ProblemCode,
     ) -> Result<(), Problem> {
         let members = groups.iter().flat_map(GroupRecord::holders);
@@ -107,7 +114,7 @@ pub(crate) fn admit(state: &State, node: &NodeRecord) -> Result<(), Problem> {
     let is_lost = |volume: &&VolumeRecord| {
         before.contains(&volume.engine)
             && !node.can_replay(&volume.engine)
-            && volume.all_groups().any(|group| group.holder(node.name).is_some())
+            && state.volumes.held_of(node.name, volume.id).next().is_some()
     };
     let Some(volume) = state.volumes.values().find(is_lost) else { return Ok(()) };
     let message = format!(

@@ -1,36 +1,32 @@
 //! A protection group from its placement until it joins its volume (rules C3 to C5 and C33). Pure.
 
 use quorum::Quorum;
-use registry::{AddGroup, Duty, Problem, ProblemCode};
+use registry::{AddGroup, Problem, ProblemCode};
 use types::{NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::policy::engines::Requirement;
-use crate::policy::placement::{Candidate, place};
-use crate::store::state::{Change, GroupRecord, MemberRecord, NodeRecord, State, VolumeRecord};
+use crate::policy::placement::{Dice, place};
+use crate::policy::pool::{Candidate, Pool};
+use crate::store::state::{Change, GroupKey, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// A group assigned to six nodes that meet the requirement, on their present disks. `code` is that of the error when
 /// there would be enough nodes without the requirement.
 pub(crate) fn new_group(
     state: &State,
-    id: u32,
+    pool: &mut Pool,
+    key @ (_, id): GroupKey,
     (requirement, code): (Requirement<'_>, ProblemCode),
-    alive: impl Fn(NodeId) -> bool,
 ) -> Result<GroupRecord, Problem> {
-    let loads = state.loads();
-    let serving = state.nodes.values().filter(|node| node.duty == Duty::Serving);
-    let candidate = |node: &NodeRecord| Candidate {
-        node: node.name,
-        az: node.az,
-        alive: alive(node.name),
-        segments: loads.get(&node.name).copied().unwrap_or(0),
-    };
-    let qualified = serving.clone().filter(|node| requirement.is_met_by(node));
-    let places = place(&qualified.map(candidate).collect::<Vec<_>>()).or_else(|_| {
-        let all: Vec<Candidate> = serving.clone().map(candidate).collect();
-        let places = place(&all).map_err(|why| problem(ProblemCode::TooFewNodes, why))?;
-        requirement.check(serving, code).map(|()| places)
+    let (record, dice) = (|node: &Candidate| &state.nodes[&node.node], &mut Dice::of(key, 0));
+    let qualified: Vec<_> =
+        pool.iter().filter(|node| requirement.is_met_by(record(node))).collect();
+    let places = place(&qualified, dice).or_else(|_| {
+        let places = place(&pool.iter().collect::<Vec<_>>(), dice);
+        let places = places.map_err(|why| problem(ProblemCode::TooFewNodes, why))?;
+        requirement.check(pool.iter().map(record), code).map(|()| places)
     })?;
+    places.iter().for_each(|node| pool.add(*node));
     let first = registry::first_members();
     let nodes = places.iter().filter_map(|node| state.nodes.get(node));
     let members = nodes.map(|node| MemberRecord::new(node, first)).collect();
@@ -52,9 +48,16 @@ pub(crate) fn assign_group(
         return Ok(None);
     }
     let next = volume.groups.last().map_or(0, |group| group.id + 1);
+    if next >= types::VOLUME_GROUPS_MAX {
+        let message = format!(
+            "volume {} has {next} groups, which is the most that a volume can have",
+            volume.name
+        );
+        return Err(problem(ProblemCode::Invalid, message));
+    }
     // The writer waits and retries: it must not stop because a node has yet to be upgraded.
     let needs = (Requirement::of(state, &volume), ProblemCode::TooFewNodes);
-    volume.pending = Some(new_group(state, next, needs, alive)?);
+    volume.pending = Some(new_group(state, &mut Pool::new(state, alive), (id, next), needs)?);
     Ok(Some(Change::Volume(volume)))
 }
 
@@ -67,24 +70,6 @@ fn check_geometry(volume: &VolumeRecord, expected: u64) -> Result<(), Problem> {
         volume.name, volume.geometry_epoch
     );
     Err(problem(ProblemCode::Changed, message))
-}
-
-/// Notes which members confirmed a group in which life.
-pub(crate) fn confirm(
-    state: &State,
-    id: VolumeId,
-    group: u32,
-    confirmed: &[(NodeId, types::Incarnation)],
-) -> Result<Option<Change>, Problem> {
-    let known = state.volume(id)?;
-    let mut volume = known.clone();
-    let members = volume.group_mut(group).map(GroupRecord::holders_mut);
-    for member in members.into_iter().flatten() {
-        if let Some((_, life)) = confirmed.iter().find(|(node, _)| *node == member.node) {
-            member.created = Some(*life);
-        }
-    }
-    Ok((volume != *known).then_some(Change::Volume(volume)))
 }
 
 /// Marks the pending group as announced, once a write quorum holds it. No change when none is pending.
@@ -130,17 +115,42 @@ fn check_held(volume: &str, pending: &GroupRecord) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Members that have not confirmed their segment in their present life: to be asked (again).
-pub(crate) fn unconfirmed(state: &State) -> Vec<(VolumeId, u32, NodeId)> {
-    let mut missing = Vec::new();
-    for volume in state.volumes.values() {
-        for group in volume.all_groups() {
-            let members = group.holders().filter(|member| {
-                let life = state.nodes.get(&member.node).map(|node| node.incarnation);
-                life.is_some() && life != member.created
-            });
-            missing.extend(members.map(|member| (volume.id, group.id, member.node)));
-        }
+/// The groups whose segment a node has not confirmed in the present life of its disk: it is to be asked (again).
+pub(crate) fn unconfirmed(state: &State, name: NodeId) -> impl Iterator<Item = GroupKey> {
+    let life = state.nodes.get(&name).map(|node| node.incarnation);
+    let count = life.map_or(0, |life| state.volumes.unconfirmed_by(name, life));
+    let is_missing = move |key: &GroupKey| {
+        state
+            .volumes
+            .group(*key)
+            .and_then(|group| group.holder(name))
+            .is_some_and(|member| member.created != life)
+    };
+    state.volumes.held_by(name).filter(is_missing).take(count)
+}
+
+/// How many those are on all nodes.
+pub(crate) fn count_unconfirmed(state: &State) -> usize {
+    state.nodes.values().map(|node| state.volumes.unconfirmed_by(node.name, node.incarnation)).sum()
+}
+
+/// Notes that these nodes store these groups, in these lives of their disks.
+pub(crate) fn confirm_all(
+    state: &State,
+    confirmed: &[(GroupKey, NodeId, types::Incarnation)],
+) -> Vec<Change> {
+    let mut volumes = std::collections::BTreeMap::new();
+    for ((id, group), node, life) in confirmed {
+        let Some(known) = state.volumes.get(id) else { continue };
+        let volume = volumes.entry(*id).or_insert_with(|| known.clone());
+        let members = volume.group_mut(*group).into_iter().flat_map(GroupRecord::holders_mut);
+        members
+            .filter(|member| member.node == *node)
+            .for_each(|member| member.created = Some(*life));
     }
-    missing
+    volumes
+        .into_values()
+        .filter(|volume| *volume != state.volumes[&volume.id])
+        .map(Change::Volume)
+        .collect()
 }

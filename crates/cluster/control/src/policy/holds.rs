@@ -14,7 +14,7 @@ pub(crate) fn is_extended(hold: &Hold) -> bool {
 
 /// Whether a promotion would cost the replica a report, or its server.
 pub(crate) fn is_behind(hold: &Hold) -> bool {
-    hold.behind_bytes > REPLICA_PROMOTION_BYTES_MAX
+    hold.replay != ReplayState::Pinned && hold.behind_bytes > REPLICA_PROMOTION_BYTES_MAX
         || hold.is_held_up() && hold.behind_ms >= BEHIND_MS
 }
 
@@ -57,5 +57,8 @@ pub(crate) mod tests {
         };
         assert!(!is_behind(&catching_up(REPLICA_PROMOTION_BYTES_MAX)));
         assert!(is_behind(&catching_up(REPLICA_PROMOTION_BYTES_MAX + 1)));
+        let pinned =
+            changed(|hold| (hold.replay, hold.behind_bytes) = (ReplayState::Pinned, u64::MAX));
+        assert!(!is_behind(&pinned) && is_extended(&pinned));
     }
 }

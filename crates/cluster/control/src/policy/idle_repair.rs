@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use registry::{Filled, VolumeInfo};
-use types::NodeId;
 
 use crate::policy::failover::Scene;
 
@@ -40,14 +39,5 @@ pub trait Desk {
 pub(crate) fn is_closed(scene: &Scene<'_>, patience: Duration) -> bool {
     let heard = scene.instances.iter().map(|seen| seen.silent);
     let silent = heard.chain([scene.nodes.silent, scene.listened]).min();
-    scene.volume.initialized && silent >= Some(patience)
-}
-
-/// Whether a place is being handed over, or a copy being rebuilt; `is_whole` tells of copies on living nodes.
-pub(crate) fn lacks(scene: &Scene<'_>, is_whole: &dyn Fn(u32, NodeId) -> Option<bool>) -> bool {
-    scene.volume.groups.iter().any(|group| {
-        let of = |node| is_whole(group.id, node);
-        group.members.iter().any(|member| of(member.node) == Some(false))
-            || group.joining.iter().any(|joining| of(joining.member.node).is_some())
-    })
+    silent >= Some(patience)
 }

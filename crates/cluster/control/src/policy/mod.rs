@@ -6,11 +6,12 @@
 
 pub(crate) mod backup;
 mod backup_mail;
+pub(crate) mod balance;
 pub(crate) mod clusters;
 pub(crate) mod documents;
 pub(crate) mod encryption;
 pub(crate) mod endpoints;
-mod engines;
+pub(crate) mod engines;
 pub(crate) mod failover;
 pub(crate) mod fitness;
 pub(crate) mod global;
@@ -20,6 +21,7 @@ pub(crate) mod idle_repair;
 pub(crate) mod low_water;
 pub(crate) mod names;
 mod placement;
+pub(crate) mod pool;
 pub(crate) mod registration;
 pub(crate) mod releases;
 pub(crate) mod replace;

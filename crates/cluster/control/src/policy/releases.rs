@@ -15,8 +15,8 @@ pub(crate) fn check_nodes(state: &State, engine: &EngineVersion) -> Result<(), P
     if *engine == EngineVersion::default() {
         return Ok(());
     }
-    let loads = state.loads();
-    let is_used = |node: &&NodeRecord| node.duty == Duty::Serving || loads.contains_key(&node.name);
+    let is_used =
+        |node: &&NodeRecord| node.duty == Duty::Serving || state.volumes.segments_of(node.name) > 0;
     let old = state.nodes.values().filter(is_used).filter(|node| !node.keeps_metadata);
     let names: Vec<&str> = old.map(|node| node.name.as_str()).collect();
     if names.is_empty() {

@@ -10,16 +10,21 @@
 //! Every step raises the group's membership epoch, and is decided on the record as it is now: what a
 //! writer or a recovery says of an older one counts for nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use input::size;
+use registry::balance::{MoveReason, NODE_ROOM_BYTES};
 use registry::{CrippledGroup, Duty, Filled, Problem, ProblemCode, Rescue};
 use types::{NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::health::slow_nodes::Found;
 use crate::policy::engines::Requirement;
+use crate::policy::placement::{Dice, choose};
+use crate::policy::pool::{Candidate, EXHAUSTED, NEARLY_FULL, Pool, Window};
+use crate::store::CHANGES_AT_ONCE;
 use crate::store::state::{
-    Change, FormerRecord, GroupRecord, JoiningRecord, Loads, MemberRecord, NodeRecord, State,
+    Change, FormerRecord, GroupKey, GroupRecord, JoiningRecord, MemberRecord, NodeRecord, State,
     VolumeRecord,
 };
 
@@ -46,93 +51,174 @@ pub(crate) struct Nodes<'a> {
     pub found: &'a dyn Fn(VolumeId, NodeId) -> Found,
 }
 
-/// What has to change in who holds what, as nodes are and are meant to be. Looks at every group every two
-/// seconds: what does not change is not copied.
-pub(crate) fn plan(state: &State, nodes: &Nodes<'_>) -> Vec<Change> {
-    // Loads change with every place given away: each group is planned on what was planned before.
-    let mut loads = None;
-    let mut changes = Vec::new();
-    for (id, known) in &state.volumes {
-        let fit = |node: &&NodeRecord| {
-            node.duty == Duty::Serving
-                && (nodes.health)(node.name) != Health::Lost
-                && (nodes.found)(*id, node.name) != Found::Slow
-        };
-        let fit: BTreeSet<NodeId> =
-            state.nodes.values().filter(fit).map(|node| node.name).collect();
-        let settled = |group: &GroupRecord| {
-            group.joining.is_empty()
-                && group.members.iter().all(|member| fit.contains(&member.node))
-        };
-        let needs = Requirement::of(state, known);
-        let mut volume: Option<VolumeRecord> = None;
-        let unsettled = known.groups.iter().enumerate().filter(|(_, group)| !settled(group));
-        for (index, group) in unsettled {
-            let mut after = group.clone();
-            tend(
-                state,
-                loads.get_or_insert_with(|| state.loads()),
-                (*id, needs),
-                &mut after,
-                nodes,
-            );
-            if after != *group {
-                volume.get_or_insert_with(|| known.clone()).groups[index] = after;
-            }
-        }
-        let pending =
-            known.pending.as_ref().map(|group| without_lost(state, group, needs, nodes.health));
-        if pending != known.pending {
-            volume.get_or_insert_with(|| known.clone()).pending = pending;
-        }
-        changes.extend(volume.map(Change::Volume));
-    }
-    changes
+/// Copies to one node at once. The others wait, so that a group with fewer copies does not queue behind them (rule C335).
+const WINDOW: Window = Window { count: 4, small_count: 256, small_bytes: 1 << 30 };
+
+/// A slow node is replaced while no more than one in so many of the volume's nodes is suspect.
+const SUSPECTS_SHARE: usize = 20;
+
+/// Members that get their places with one heartbeat. The writer names the others again.
+const FINISHED_AT_ONCE: usize = 480;
+
+/// Counts changed groups, up to what one transaction stores.
+#[derive(Default)]
+pub(crate) struct Batch {
+    volumes: BTreeSet<VolumeId>,
+    groups: usize,
 }
 
-/// A pending group with other nodes in the places of lost ones. Nobody has written to it, so there is nothing to
-/// copy: they are among its first members.
-fn without_lost(
+impl Batch {
+    /// Each takes a put and a removal.
+    const GROUPS_MAX: usize = 50;
+
+    pub fn add(&mut self, volume: VolumeId) {
+        self.volumes.insert(volume);
+        self.groups += 1;
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.volumes.len() >= CHANGES_AT_ONCE || self.groups >= Batch::GROUPS_MAX
+    }
+}
+
+/// [`plan_for`] all volumes.
+pub(crate) fn plan(state: &State, nodes: &Nodes<'_>) -> Vec<Change> {
+    plan_for(state, nodes, &|_| true)
+}
+
+/// The next changes in who holds what, as nodes are and are meant to be: one [`Batch`], the groups with the fewest copies
+/// first. It looks only at the groups of nodes that are not well, and at those that are changing.
+pub(crate) fn plan_for(
     state: &State,
-    pending: &GroupRecord,
-    needs: Requirement<'_>,
-    health: &dyn Fn(NodeId) -> Health,
-) -> GroupRecord {
-    let mut group = pending.clone();
-    for (place, member) in pending.members.iter().enumerate() {
-        if is_gone(state, member.node, health)
-            && let Some(new) =
-                replacement(state, &state.loads(), &group, member.node, needs, health)
+    nodes: &Nodes<'_>,
+    is_wanted: &dyn Fn(VolumeId) -> bool,
+) -> Vec<Change> {
+    let known: BTreeMap<_, _> =
+        state.nodes.keys().map(|node| (*node, (nodes.health)(*node))).collect();
+    let health = |node| known.get(&node).copied().unwrap_or(Health::Lost);
+    let nodes = &Nodes { health: &health, found: nodes.found };
+    let mut pool = Pool::new(state, |node| health(node) == Health::Alive);
+    let (mut volumes, mut batch) = (BTreeMap::<VolumeId, VolumeRecord>::new(), Batch::default());
+    let mut needs = BTreeMap::new();
+    for (id, group) in unsettled(state, nodes).into_iter().filter(|(id, _)| is_wanted(*id)) {
+        let known = &state.volumes[&id];
+        let needs = *needs.entry(id).or_insert_with(|| Requirement::of(state, known));
+        let mut after = group.clone();
+        match known.pending.as_ref().is_some_and(|pending| pending.id == group.id) {
+            true => replace_in_pending(state, &mut pool, (id, needs), &mut after, &health),
+            false => tend(state, &mut pool, (id, needs), &mut after, nodes),
+        }
+        if after != *group {
+            let volume = volumes.entry(id).or_insert_with(|| known.clone());
+            *volume.group_mut(group.id).expect("it is this volume's") = after;
+            batch.add(id);
+        }
+        if batch.is_full() {
+            break;
+        }
+    }
+    volumes.into_values().map(Change::Volume).collect()
+}
+
+/// The groups that have a joining member, or one that is to leave; those with the fewest copies first.
+fn unsettled<'a>(state: &'a State, nodes: &Nodes<'_>) -> Vec<(VolumeId, &'a GroupRecord)> {
+    let joint = state.volumes.changing().filter(|(_, group)| !group.joining.is_empty());
+    let mut keys: BTreeSet<GroupKey> = joint.map(|(volume, group)| (volume, group.id)).collect();
+    for node in state.nodes.values() {
+        let leaves = node.duty != Duty::Serving || (nodes.health)(node.name) == Health::Lost;
+        let volumes = state.volumes.on_node(node.name);
+        if (nodes.health)(node.name) == Health::Full {
+            let pending = |id| Some((id, state.volumes[&id].pending.as_ref()?.id));
+            keys.extend(state.volumes.on_node(node.name).filter_map(pending));
+        }
+        for volume in
+            volumes.filter(|volume| leaves || (nodes.found)(*volume, node.name) == Found::Slow)
         {
-            begin(&mut group, place, new);
-            take_over(&mut group, place);
+            keys.extend(state.volumes.held_of(node.name, volume).map(|group| (volume, group)));
+        }
+    }
+    let mut groups: Vec<_> =
+        keys.into_iter().filter_map(|key| Some((key.0, state.volumes.group(key)?))).collect();
+    groups.sort_by_cached_key(|(_, group)| copies(state, group, nodes.health));
+    groups
+}
+
+/// The members of a group that are heard and not given up.
+pub(crate) fn copies(
+    state: &State,
+    group: &GroupRecord,
+    health: &dyn Fn(NodeId) -> Health,
+) -> usize {
+    let is_there = |node| {
+        duty(state, node) != Duty::Lost && !matches!(health(node), Health::Silent | Health::Lost)
+    };
+    group.members.iter().filter(|member| is_there(member.node)).count()
+}
+
+/// Gives a pending group other nodes in the places of lost ones, and of full ones that have not created it. Nobody has
+/// written to it, so there is nothing to copy: they are among its first members.
+fn replace_in_pending(
+    state: &State,
+    pool: &mut Pool,
+    of: (VolumeId, Requirement<'_>),
+    group: &mut GroupRecord,
+    health: &dyn Fn(NodeId) -> Health,
+) {
+    for place in 0..group.members.len() {
+        let MemberRecord { node, created, .. } = group.members[place];
+        let is_stuck = created.is_none() && health(node) == Health::Full;
+        if (is_stuck || is_gone(state, node, health))
+            && let Some(new) = replacement(state, pool, (group, node), of, |_| true)
+        {
+            pool.add(new.name);
+            begin(group, place, new, None);
+            take_over(group, place);
             group.members[place].since = registry::first_members();
         }
     }
-    group
 }
 
 /// One group's places: those of lost nodes before those of others.
 fn tend(
     state: &State,
-    loads: &mut Loads,
-    (volume, needs): (VolumeId, Requirement<'_>),
+    pool: &mut Pool,
+    of @ (volume, _): (VolumeId, Requirement<'_>),
     group: &mut GroupRecord,
     nodes: &Nodes<'_>,
 ) {
     let gone = |node| is_gone(state, node, nodes.health);
     let leaves = |node| gone(node) || duty(state, node) == Duty::Draining;
     let well = |node| (nodes.found)(volume, node) == Found::Well && is_up(state, node, nodes);
-    let other = |group: &_, present| {
-        replacement(state, &state.loads(), group, present, needs, nodes.health)
+    let has_other = |pool: &_, group: &_, present| {
+        replacement(state, pool, (group, present), of, |_| true).is_some()
     };
+    let bytes = state.disks.bytes_of((volume, group.id)) as f64;
+    let fits = |node: &Candidate| (node.used + bytes) / node.capacity < NEARLY_FULL;
     for place in 0..group.members.len() {
         let Some(joining) = joining(group, place) else { continue };
-        let (present, joining) = (group.members[place].node, joining.member.node);
-        let is_stuck = (nodes.health)(joining) == Health::Full && other(group, present).is_some();
+        let (present, moved_for, joining) =
+            (group.members[place].node, joining.moved_for, joining.member.node);
+        let is_stuck = match (nodes.health)(joining) {
+            Health::Full => moved_for.is_some() || has_other(pool, group, present),
+            _ if pool.get(joining).is_some_and(|node| node.fullness() >= EXHAUSTED) => {
+                moved_for.is_some()
+                    || replacement(state, pool, (group, present), of, fits).is_some()
+            }
+            _ => false,
+        };
         let is_needed = !gone(present) && is_needed(group, place, nodes.health);
-        if leaves(joining) || is_stuck || well(present) || is_needed {
-            give_up(loads, group, place);
+        let is_over = match moved_for {
+            _ if leaves(present) => false,
+            None => well(present),
+            // A move yields to the repair of another member, and does not wait for a node that is down.
+            Some(reason) => {
+                let is_repaired = || group.members.iter().any(|member| leaves(member.node));
+                (nodes.health)(joining) == Health::Silent
+                    || (reason != MoveReason::Full && is_repaired())
+            }
+        };
+        if leaves(joining) || is_stuck || is_over || is_needed {
+            give_up(group, place);
         }
     }
     let mut places: Vec<usize> = (0..group.members.len()).collect();
@@ -146,12 +232,18 @@ fn tend(
         if joining(group, place).is_some() || waits || !(leaves(present) || slow()) {
             continue;
         }
-        match replacement(state, loads, group, present, needs, nodes.health) {
+        match replacement(state, pool, (group, present), of, |node| node.arriving.has_room(WINDOW))
+        {
             Some(node) => {
-                *loads.entry(node.name).or_default() += 1;
-                begin(group, place, node);
+                pool.hand_over((present, node.name), state.disks.bytes_of((volume, group.id)));
+                begin(group, place, node, None);
             }
-            None if gone(present) => make_way(state, loads, group, present, nodes.health),
+            None if gone(present)
+                && !group.joining.is_empty()
+                && !has_other(pool, group, present) =>
+            {
+                make_way(state, group, present, nodes.health);
+            }
             None => {}
         }
     }
@@ -161,7 +253,6 @@ fn tend(
 /// there: that can wait.
 fn make_way(
     state: &State,
-    loads: &mut Loads,
     group: &mut GroupRecord,
     lost: NodeId,
     health: &dyn Fn(NodeId) -> Health,
@@ -172,7 +263,7 @@ fn make_way(
         az(present) == az(lost) && !is_gone(state, present, health)
     };
     if let Some(place) = group.joining.iter().find(waits).map(|joining| joining.place) {
-        give_up(loads, group, place);
+        give_up(group, place);
     }
 }
 
@@ -204,8 +295,8 @@ fn is_up(state: &State, node: NodeId, nodes: &Nodes<'_>) -> bool {
     duty(state, node) == Duty::Serving && is_heard(node, nodes.health)
 }
 
-/// Whether a place is to change hands because its holder is slow and nothing else (rule C14): no other node
-/// is, no other place of the group is being handed over, and without it a write quorum is well. Where
+/// Whether a place is to change hands because its holder is slow and nothing else (rule C14): no other member
+/// and few other nodes are, no other place of the group is being handed over, and without it a write quorum is well. Where
 /// several are slow it is their network, their load or the writer, which copying would not mend.
 fn is_too_slow(
     state: &State,
@@ -220,7 +311,9 @@ fn is_too_slow(
     let fine = others.filter(|member| well(member.node) && is_up(state, member.node, nodes));
     (nodes.found)(volume, slow) == Found::Slow
         && group.joining.is_empty()
-        && state.nodes.keys().all(|node| *node == slow || well(*node))
+        && group.members.iter().all(|member| member.node == slow || well(member.node))
+        && state.nodes.keys().filter(|node| !well(**node)).count()
+            <= (state.volumes.nodes_of(volume).count() / SUSPECTS_SHARE).max(1)
         && quorum::can_write(fine.count())
 }
 
@@ -230,47 +323,56 @@ fn duty(state: &State, node: NodeId) -> Duty {
 
 /// The healthy nodes of the same zone that have nothing to do with the group.
 fn spares<'a>(
-    state: &'a State,
+    state: &State,
+    pool: &'a Pool,
     group: &GroupRecord,
     present: NodeId,
-    health: &dyn Fn(NodeId) -> Health,
-) -> impl Iterator<Item = &'a NodeRecord> {
+) -> impl Iterator<Item = &'a Candidate> {
     let az = state.nodes.get(&present).map(|node| node.az);
-    state.nodes.values().filter(move |node| {
-        let is_outside = group.holder(node.name).is_none()
-            && group.former.iter().all(|former| former.node != node.name);
-        let is_able = node.duty == Duty::Serving && health(node.name) == Health::Alive;
-        Some(node.az) == az && is_outside && is_able
+    pool.iter().filter(move |node| {
+        Some(node.az) == az
+            && node.alive
+            && group.holder(node.node).is_none()
+            && group.former.iter().all(|former| former.node != node.node)
     })
 }
 
-/// The least loaded spare that can replay the volume.
+/// A spare that can replay the volume and `is_free`. A crowded one is not taken only because the others are busy.
 fn replacement<'a>(
     state: &'a State,
-    loads: &Loads,
-    group: &GroupRecord,
-    present: NodeId,
-    needs: Requirement<'_>,
-    health: &dyn Fn(NodeId) -> Health,
+    pool: &Pool,
+    (group, present): (&GroupRecord, NodeId),
+    (volume, needs): (VolumeId, Requirement<'_>),
+    is_free: impl Fn(&Candidate) -> bool,
 ) -> Option<&'a NodeRecord> {
-    let qualified = spares(state, group, present, health).filter(|node| needs.is_met_by(node));
-    qualified.min_by_key(|node| (loads.get(&node.name).copied().unwrap_or(0), node.name))
+    let qualified = spares(state, pool, group, present)
+        .filter(|node| needs.is_met_by(&state.nodes[&node.node]));
+    // A repair takes a crowded disk rather than wait for the only empty one.
+    let (roomy, crowded): (Vec<_>, Vec<_>) =
+        qualified.partition(|node| node.fullness() < NEARLY_FULL);
+    let free =
+        if roomy.is_empty() { crowded } else { roomy }.into_iter().filter(|node| is_free(node));
+    let chosen = choose(free, &mut Dice::of((volume, group.id), group.membership_epoch))?;
+    state.nodes.get(&chosen.node)
 }
 
-fn begin(group: &mut GroupRecord, place: usize, node: &NodeRecord) {
+/// Gives a place a joining holder.
+pub(crate) fn begin(
+    group: &mut GroupRecord,
+    place: usize,
+    node: &NodeRecord,
+    moved_for: Option<MoveReason>,
+) {
     group.membership_epoch += 1;
     let member = MemberRecord::new(node, group.membership_epoch);
-    group.joining.push(JoiningRecord { place, member });
+    group.joining.push(JoiningRecord { place, member, moved_for });
 }
 
-fn give_up(loads: &mut Loads, group: &mut GroupRecord, place: usize) {
+fn give_up(group: &mut GroupRecord, place: usize) {
     group.membership_epoch += 1;
     let by = group.membership_epoch;
     for gone in group.joining.extract_if(.., |joining| joining.place == place) {
-        let node = gone.member.node;
-        let load = loads.entry(node).or_default();
-        *load = load.saturating_sub(1);
-        group.former.push(FormerRecord { node, by });
+        group.former.push(FormerRecord { node: gone.member.node, by });
     }
 }
 
@@ -299,16 +401,17 @@ pub(crate) fn finish<'a>(
     let mut volume = known.clone();
     let mut took = Vec::new();
     for one in filled {
-        let Some(group) = volume.groups.iter_mut().find(|group| group.id == one.group) else {
+        let is_current = |group: &&GroupRecord| group.membership_epoch == one.membership_epoch;
+        let Some(group) = volume.groups.get(one.group as usize).filter(is_current) else {
             continue;
         };
-        if group.membership_epoch != one.membership_epoch {
-            continue;
-        }
         let joining = group.joining.iter().find(|joining| joining.member.node == one.node);
         if let Some(place) = joining.map(|joining| joining.place) {
-            take_over(group, place);
+            take_over(&mut volume.groups[one.group as usize], place);
             took.push(one);
+        }
+        if took.len() == FINISHED_AT_ONCE {
+            break;
         }
     }
     Ok(((!took.is_empty()).then_some(Change::Volume(volume)), took))
@@ -325,14 +428,14 @@ pub(crate) fn rescue(
     let known = state.volume(id)?;
     known.check_epoch(wish.epoch)?;
     let mut volume = known.clone();
-    let mut places = 0;
+    let mut pool = Pool::new(state, |node| health(node) == Health::Alive);
+    let (mut places, of) = (0, (id, Requirement::of(state, known)));
     for crippled in &wish.groups {
         let survivors = survivors(crippled)?;
-        if let Some(group) = volume.groups.iter_mut().find(|group| group.id == crippled.group)
+        if let Some(group) = volume.groups.get_mut(crippled.group as usize)
             && group.membership_epoch == crippled.membership_epoch
         {
-            places +=
-                replace_silent(state, group, &survivors, Requirement::of(state, known), health);
+            places += replace_silent(state, &mut pool, group, &survivors, of, health);
         }
     }
     Ok(((places > 0).then_some(Change::Volume(volume)), places))
@@ -346,9 +449,10 @@ fn survivors(crippled: &CrippledGroup) -> Result<Vec<NodeId>, Problem> {
 
 fn replace_silent(
     state: &State,
+    pool: &mut Pool,
     group: &mut GroupRecord,
     survivors: &[NodeId],
-    needs: Requirement<'_>,
+    of: (VolumeId, Requirement<'_>),
     health: &dyn Fn(NodeId) -> Health,
 ) -> usize {
     // Places are counted, not names: one that is said twice is one.
@@ -363,10 +467,11 @@ fn replace_silent(
             continue;
         }
         if joining(group, place).is_none() {
-            let Some(new) = replacement(state, &state.loads(), group, node, needs, health) else {
+            let Some(new) = replacement(state, pool, (group, node), of, |_| true) else {
                 continue;
             };
-            begin(group, place, new);
+            pool.hand_over((node, new.name), state.disks.bytes_of((of.0, group.id)));
+            begin(group, place, new, None);
         }
         take_over(group, place);
         places += 1;
@@ -395,18 +500,44 @@ pub(crate) fn set_duty(
         return Ok(None);
     }
     if duty != Duty::Serving {
-        let loads = state.loads();
-        let groups = state.volumes.values().flat_map(|volume| {
+        let pool = Pool::new(state, |node| health(node) == Health::Alive);
+        let groups = state.volumes.on_node(name).map(|id| &state.volumes[&id]).flat_map(|volume| {
             let needs = Requirement::of(state, volume);
-            volume.groups.iter().map(move |group| (group, needs))
+            let held = state.volumes.held_of(name, volume.id);
+            held.filter_map(move |group| {
+                Some((volume.id, volume.groups.get(group as usize)?, needs))
+            })
         });
-        for (group, needs) in groups.filter(|(group, _)| keeps(group, name)) {
-            if replacement(state, &loads, group, name, needs, health).is_none() {
-                needs.check(spares(state, group, name, health), ProblemCode::TooFewNodes)?;
+        for (id, group, needs) in groups.filter(|(_, group, _)| keeps(group, name)) {
+            // The balancer's moves end or yield, and former members drop their copies.
+            let mut settled = GroupRecord { former: Vec::new(), ..group.clone() };
+            settled.joining.retain(|joining| joining.moved_for.is_none());
+            let spares =
+                || spares(state, &pool, &settled, name).map(|node| &state.nodes[&node.node]);
+            if !spares().any(|node| needs.is_met_by(node)) {
+                needs.check(spares(), ProblemCode::TooFewNodes)?;
                 let message = format!(
                     "zone {} has no other healthy node to take over {name}'s segments; add a host \
                      to that zone with `sixfold join`, then retry. A lost disk needs no spare: \
                      start the node on an empty one",
+                    known.az
+                );
+                return Err(problem(ProblemCode::TooFewNodes, message));
+            }
+            let needed = state.disks.bytes_of((id, group.id)) + NODE_ROOM_BYTES;
+            let shortage = |node: &NodeRecord| {
+                let load = state.disks.loads.get(&node.name)?;
+                let free = load.capacity_bytes.saturating_sub(load.used_bytes);
+                (free < needed).then(|| format!("{} has {}", node.name, size::format(free)))
+            };
+            if duty == Duty::Draining
+                && let Some(shortages) = spares().map(shortage).collect::<Option<Vec<_>>>()
+            {
+                let message = format!(
+                    "the nodes that could take over {name}'s segments have too little free space: {}, and at least {} is \
+                     needed; free some, or add a host to zone {} with `sixfold join`, then retry",
+                    shortages.join(", "),
+                    size::format(needed),
                     known.az
                 );
                 return Err(problem(ProblemCode::TooFewNodes, message));
@@ -420,24 +551,26 @@ pub(crate) fn set_duty(
 pub(crate) fn forgets(state: &State) -> Vec<(VolumeId, u32, FormerRecord)> {
     let groups = state
         .volumes
-        .values()
-        .flat_map(|volume| volume.groups.iter().map(|group| (volume.id, group)));
+        .changing()
+        .filter(|(id, group)| (group.id as usize) < state.volumes[id].groups.len());
     let former = groups.flat_map(|(volume, group)| {
         group.former.iter().map(move |former| (volume, group.id, former.clone()))
     });
     former.collect()
 }
 
-/// A node has forgotten its copy.
-pub(crate) fn forgotten(
-    state: &State,
-    id: VolumeId,
-    group: u32,
-    former: &FormerRecord,
-) -> Option<Change> {
-    let mut volume: VolumeRecord = state.volumes.get(&id)?.clone();
-    volume.group_mut(group)?.former.retain(|other| other != former);
-    Some(Change::Volume(volume))
+/// Nodes have forgotten their copies.
+pub(crate) fn forgotten(state: &State, orders: &[(VolumeId, u32, FormerRecord)]) -> Vec<Change> {
+    let mut volumes = BTreeMap::new();
+    for (id, group, former) in orders {
+        let Some(known) = state.volumes.get(id) else { continue };
+        let volume = volumes.entry(*id).or_insert_with(|| known.clone());
+        volume
+            .group_mut(*group)
+            .into_iter()
+            .for_each(|group| group.former.retain(|other| other != former));
+    }
+    volumes.into_values().map(Change::Volume).collect()
 }
 
 #[cfg(test)]

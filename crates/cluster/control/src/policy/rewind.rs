@@ -158,12 +158,14 @@ mod tests {
     /// last move has found its volume overtaken, and overtaken by an active one.
     fn is_overtaken(moves: &[(Use, u128)]) -> (bool, bool) {
         let (mut state, mut from) = (State::default(), VolumeId(0));
-        state.volumes.insert(from, VolumeRecord { id: from, ..fixtures::volume() });
+        state.volumes.put(VolumeRecord { id: from, ..fixtures::volume() });
         let mut found = (false, false);
         for (used, to) in moves.iter().map(|(used, to)| (*used, VolumeId(*to))) {
             let name = "main.rewinding".to_owned();
             let staged = VolumeRecord { id: to, name, ..fixtures::volume() };
-            let before = state.volumes.entry(to).or_insert(staged).succession.clone();
+            let staged = state.volumes.get(&to).cloned().unwrap_or(staged);
+            let before = staged.succession.clone();
+            state.volumes.put(staged);
             let epoch = state.volumes[&from].epoch;
             if !matches!(used, Use::Unserved) {
                 let report = WriterReady { epoch, timeline: 4 };

@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use registry::{
     CLONING_SUFFIX, CreateSeeded, EngineVersion, Problem, ProblemCode, RESTORING_SUFFIX, final_name,
 };
+use types::VOLUME_GROUPS_MAX as GROUPS_MAX;
 use types::{GROUP_BYTES_MIN, NodeId, VolumeId};
 
 use crate::error::problem;
 use crate::policy::engines::{Requirement, check_engine};
 use crate::policy::groups::new_group;
+use crate::policy::pool::Pool;
 use crate::policy::releases;
 use crate::policy::volumes::{check_limit, check_name, delete};
-use crate::store::state::{Change, GroupRecord, MemberRecord, State, VolumeRecord};
+use crate::store::state::{Change, GroupList, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The first membership epoch of a seeded group.
 const SEEDED: u64 = 2;
-/// Groups that one request may ask for.
-const GROUPS_MAX: u32 = 16_384;
 /// A clone takes seconds; one that is unfinished for this long has lost its command.
 const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 
@@ -29,6 +29,15 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 pub(crate) fn delete_unfinished(state: &State, name: &str) -> Result<Vec<Change>, Problem> {
     let deletions = state.unfinished(name).map(|volume| delete(state, volume.id, None, true));
     Ok(deletions.collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+/// Refuses a name that a volume has, or is to get.
+pub(crate) fn check_free(state: &State, name: &str) -> Result<(), Problem> {
+    let is_taken = |other: &VolumeRecord| final_name(&other.name).unwrap_or(&other.name) == name;
+    match state.volumes.values().any(is_taken) {
+        true => Err(problem(ProblemCode::InUse, format!("volume {name} already exists"))),
+        false => Ok(()),
+    }
 }
 
 /// An unfinished volume with all its groups.
@@ -49,10 +58,7 @@ pub(crate) fn create(
         let message = format!("a volume needs 1 to {GROUPS_MAX} groups of at least 1 MiB");
         return Err(problem(ProblemCode::Invalid, message));
     }
-    let is_taken = |other: &VolumeRecord| final_name(&other.name).unwrap_or(&other.name) == name;
-    if state.volumes.values().any(is_taken) {
-        return Err(problem(ProblemCode::InUse, format!("volume {name} already exists")));
-    }
+    check_free(state, name)?;
     if state.volumes.contains_key(&id) || state.deleted.contains_key(&id) {
         return Err(problem(ProblemCode::Internal, format!("volume id {id} is in use; retry")));
     }
@@ -68,7 +74,7 @@ pub(crate) fn create(
         limit_bytes: *limit_bytes,
         initialized: false,
         writer: None,
-        groups: Vec::new(),
+        groups: GroupList::default(),
         pending: None,
         switch: None,
         announced: *groups,
@@ -98,14 +104,16 @@ fn beside(
     source: &VolumeRecord,
     engine: &EngineVersion,
     count: u32,
-) -> Result<Vec<GroupRecord>, Problem> {
-    let groups = source.groups.get(..count as usize).ok_or_else(|| {
+) -> Result<GroupList, Problem> {
+    let groups =
+        (count as usize <= source.groups.len()).then(|| source.groups.iter().take(count as usize));
+    let groups = groups.ok_or_else(|| {
         problem(
             ProblemCode::Invalid,
             format!("volume {} has fewer than {count} groups", source.name),
         )
     })?;
-    let groups: Vec<GroupRecord> = groups.iter().map(|group| seeded(state, group)).collect();
+    let groups: GroupList = groups.map(|group| seeded(state, group)).collect();
     if *engine != source.engine {
         Requirement::new(state, engine).check_members(state, &groups, ProblemCode::Mismatch)?;
     }
@@ -118,14 +126,12 @@ fn placed(
     volume: &VolumeRecord,
     count: u32,
     alive: impl Fn(NodeId) -> bool,
-) -> Result<Vec<GroupRecord>, Problem> {
+) -> Result<GroupList, Problem> {
     let needs = (Requirement::new(state, &volume.engine), ProblemCode::Mismatch);
-    let mut planned = state.clone();
-    for id in 0..count {
-        let group = seeded(state, &new_group(&planned, id, needs, &alive)?);
-        planned.volumes.entry(volume.id).or_insert_with(|| volume.clone()).groups.push(group);
-    }
-    Ok(planned.volumes.remove(&volume.id).map(|volume| volume.groups).unwrap_or_default())
+    let mut pool = Pool::new(state, alive);
+    (0..count)
+        .map(|id| Ok(seeded(state, &new_group(state, &mut pool, (volume.id, id), needs)?)))
+        .collect()
 }
 
 /// When each unfinished clone was first seen in this term.
@@ -215,7 +221,8 @@ mod tests {
         }
         let restore = CreateSeeded { source: None, groups: 3, ..clone };
         state.apply(create(&state, &restore, VolumeId(8), |_| true).expect("created"));
-        let loads: Vec<usize> = state.loads().into_values().collect();
+        let loads: Vec<usize> =
+            state.nodes.keys().map(|node| state.volumes.segments_of(*node)).collect();
         assert_eq!(loads, [2, 2, 2, 2, 4, 4, 4, 4]);
     }
 }

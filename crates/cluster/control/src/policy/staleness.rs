@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorum::Quorum;
 use registry::{
-    MetadataSummary, NodeMetadata, Problem, ProblemCode, SegmentPlace, VolumeDescription,
-    VolumeSummary,
+    MetadataSummary, NodeMetadata, Problem, ProblemCode, VolumeDescription, VolumeSummary,
 };
 use types::{NodeId, VolumeId};
 
@@ -94,17 +93,16 @@ pub(crate) fn describe(state: &State, volume: &VolumeRecord) -> VolumeDescriptio
     }
 }
 
-/// What a node is to keep that is assigned these segments and has some of the volumes `held`.
+/// What a node is to keep that is assigned segments of these volumes and has some of the volumes `held`.
 pub(crate) fn metadata(
     state: &State,
     node: NodeId,
-    segments: &[SegmentPlace],
+    assigned: impl Iterator<Item = VolumeId>,
     held: &BTreeSet<VolumeId>,
 ) -> NodeMetadata {
-    let assigned: BTreeSet<VolumeId> = segments.iter().map(|place| place.volume).collect();
     let concerns =
         |deleted: &&DeletedRecord| deleted.nodes.contains(&node) || held.contains(&deleted.id);
-    let volumes = assigned.iter().filter_map(|id| state.volumes.get(id));
+    let volumes = assigned.filter_map(|id| state.volumes.get(&id));
     NodeMetadata {
         duty: state.nodes.get(&node).map(|node| node.duty),
         volumes: volumes.map(|volume| describe(state, volume)).collect(),
@@ -131,29 +129,29 @@ impl Verification {
         Verification(state.volumes.keys().map(|id| (*id, 0)).collect())
     }
 
-    /// Confirms the groups for which the `needed` quorum vouches. Returns whether that completed a volume.
+    /// Confirms the groups for which the `needed` quorum vouches. Returns the volumes that this has completed.
     pub(crate) fn advance(
         &mut self,
         state: &State,
         needed: Quorum,
         vouches: &dyn Fn(VolumeId, &GroupRecord, &MemberRecord) -> bool,
-    ) -> bool {
-        let before = self.0.len();
-        self.0.retain(|id, next| {
-            let Some(volume) = state.volumes.get(id) else { return false };
+    ) -> Vec<VolumeId> {
+        let is_complete = |id: &VolumeId, next: &mut usize| {
+            let Some(volume) = state.volumes.get(id) else { return true };
             // An announced group may have been written to, though this store has it as pending. So may group 0,
             // announced or not: no other group would tell.
-            let groups = volume.all_groups().take(volume.groups_announced().max(1) as usize);
-            for group in groups.skip(*next) {
+            for group in
+                (*next as u32..volume.groups_announced().max(1)).map_while(|id| volume.group(id))
+            {
                 let members = group.members.iter();
                 if !needed.is_met(members.filter(|member| vouches(*id, group, member)).count()) {
-                    return true;
+                    return false;
                 }
                 *next += 1;
             }
-            false
-        });
-        self.0.len() < before
+            true
+        };
+        self.0.extract_if(.., is_complete).map(|(id, _)| id).collect()
     }
 
     pub(crate) fn is_confirmed(&self, volume: VolumeId) -> bool {

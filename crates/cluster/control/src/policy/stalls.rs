@@ -12,7 +12,7 @@ use registry::{
 };
 use types::{COPIES, NodeId, VolumeId};
 
-use crate::store::state::{GroupRecord, VolumeRecord};
+use crate::store::state::{GroupRecord, VolumeRecord, Volumes};
 
 /// A lost quorum must last so long, after the time that it takes to miss a node.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
@@ -59,27 +59,39 @@ pub(crate) enum Verdict {
 }
 
 /// The members of the volume's weakest group that take no writes, each with the reason.
-pub(crate) fn missing_copies(storage: &Storage, facts: &Facts<'_>) -> Vec<(NodeId, &'static str)> {
+pub(crate) fn missing_copies(
+    storage: &Storage,
+    facts: &Facts<'_>,
+    volumes: &Volumes,
+) -> Vec<(NodeId, &'static str)> {
     // A node that is only cut off from the control plane still answers the writer.
-    let answers_writer = |node: NodeId| {
-        let mut seen = facts.writer.iter().flat_map(|writer| &writer.seen);
-        seen.any(|seen| {
-            seen.node == node && seen.heard_ms_ago.is_some_and(|ms| ms < NODE_SILENT_MS)
-        })
-    };
+    let seen = facts.writer.iter().flat_map(|writer| &writer.seen);
+    let answering = seen.filter(|seen| seen.heard_ms_ago.is_some_and(|ms| ms < NODE_SILENT_MS));
+    let answering: BTreeSet<NodeId> = answering.map(|seen| seen.node).collect();
     let fault = |group: u32, node: NodeId| match storage.nodes.get(&node) {
         _ if storage.rebuilding.contains(&(facts.volume.id, group, node)) => Some("being rebuilt"),
         Some(state) if state.takes_writes() => None,
         Some(NodeState::Full) => Some("disk full"),
         Some(NodeState::Starting) => Some("starting"),
         Some(NodeState::Failing) => Some("failing"),
-        _ => (!answers_writer(node)).then_some("down"),
+        _ => (!answering.contains(&node)).then_some("down"),
     };
     let of_group = |group: &GroupRecord| {
         let members = group.members.iter().map(|member| member.node);
         members.filter_map(|node| Some((node, fault(group.id, node)?))).collect::<Vec<_>>()
     };
-    facts.volume.groups.iter().map(of_group).max_by_key(Vec::len).unwrap_or_default()
+    let id = facts.volume.id;
+    let is_down = |node: &NodeId| fault(u32::MAX, *node).is_some();
+    let rebuilt =
+        storage.rebuilding.iter().filter(|(volume, ..)| *volume == id).map(|(_, group, _)| *group);
+    let lacking = volumes.nodes_of(id).filter(is_down).flat_map(|node| volumes.held_of(node, id));
+    let groups: BTreeSet<u32> = lacking.chain(rebuilt).collect();
+    groups
+        .into_iter()
+        .filter_map(|group| facts.volume.groups.get(group as usize))
+        .map(of_group)
+        .max_by_key(Vec::len)
+        .unwrap_or_default()
 }
 
 /// Says that too few copies work, if that is so.
@@ -122,10 +134,15 @@ pub(crate) fn judge(facts: &Facts<'_>, missing: &[(NodeId, &str)]) -> Verdict {
     if facts.exceeds_rpo_limit {
         return stopped(StallCause::RpoLimit, "no secondary region is within the RPO limit");
     }
-    match facts.volume.limit_bytes.filter(|limit| facts.live_bytes >= Some(*limit)) {
+    let limit = types::size_limit(facts.volume.limit_bytes, facts.volume.group_bytes);
+    match Some(limit).filter(|limit| facts.live_bytes >= Some(*limit)) {
         Some(limit) => {
+            let which = match facts.volume.limit_bytes == Some(limit) {
+                true => "its size limit of",
+                false => "the largest size that it can have,",
+            };
             let message = format!(
-                "writes that need more space have stopped: the volume has reached its size limit of {}",
+                "writes that need more space have stopped: the volume has reached {which} {}",
                 input::size::format(limit)
             );
             Verdict::Trouble(Stall::new(StallCause::SizeLimit, message))
@@ -214,7 +231,10 @@ mod tests {
     }
 
     fn stall(storage: &Storage, facts: &Facts<'_>) -> Option<Stall> {
-        match judge(facts, &missing_copies(storage, facts)) {
+        match judge(
+            facts,
+            &missing_copies(storage, facts, &[facts.volume.clone()].into_iter().collect()),
+        ) {
             Verdict::Trouble(stall) => Some(stall),
             Verdict::Works | Verdict::Undecided => None,
         }

@@ -3,18 +3,24 @@
 use registry::{GroupInfo, Joining, Member, SegmentPlace, VolumeInfo};
 use types::{NodeId, VolumeId};
 
-use crate::store::state::{GroupRecord, MemberRecord, State, VolumeRecord};
+use crate::store::state::{GroupKey, GroupRecord, MemberRecord, State, VolumeRecord};
 
 /// The segments that a node is to hold.
 pub(crate) fn segments(state: &State, name: NodeId) -> Vec<SegmentPlace> {
-    let mut segments = Vec::new();
-    for volume in state.volumes.values() {
-        segments.extend(volume.all_groups().filter_map(|group| {
-            let member = group.holder(name)?;
-            segment_place(state, volume.id, group, member)
-        }));
-    }
-    segments
+    segments_among(state, name, state.volumes.held_by(name))
+}
+
+/// The same of these groups.
+pub(crate) fn segments_among(
+    state: &State,
+    name: NodeId,
+    groups: impl Iterator<Item = GroupKey>,
+) -> Vec<SegmentPlace> {
+    let place = |key: GroupKey| {
+        let group = state.volumes.group(key)?;
+        segment_place(state, key.0, group, group.holder(name)?)
+    };
+    groups.filter_map(place).collect()
 }
 
 /// The order to one member to hold a group; none while the node is unknown.
@@ -55,6 +61,15 @@ fn joining(state: &State, group: &GroupRecord) -> Vec<Joining> {
 
 /// The volume as the API shows it.
 pub(crate) fn volume_info(state: &State, volume: &VolumeRecord) -> VolumeInfo {
+    volume_with(state, volume, volume.groups.iter())
+}
+
+/// The same with only these groups.
+pub(crate) fn volume_with<'a>(
+    state: &State,
+    volume: &VolumeRecord,
+    groups: impl Iterator<Item = &'a GroupRecord>,
+) -> VolumeInfo {
     VolumeInfo {
         cluster: state.cluster,
         id: volume.id,
@@ -67,7 +82,7 @@ pub(crate) fn volume_info(state: &State, volume: &VolumeRecord) -> VolumeInfo {
         initialized: volume.initialized,
         writer: volume.writer.clone(),
         next_writer: volume.switch.as_ref().map(|switch| switch.to.clone()),
-        groups: volume.groups.iter().map(|group| group_info(state, group)).collect(),
+        groups: groups.map(|group| group_info(state, group)).collect(),
     }
 }
 

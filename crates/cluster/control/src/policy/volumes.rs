@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use quorum::Quorum;
 use registry::{
     CreateVolume, EngineVersion, OpenVolume, Problem, ProblemCode, RESTORE_WRITER,
-    RESTORING_SUFFIX, SegmentUse, WriterReady,
+    RESTORING_SUFFIX, WriterReady,
 };
 use types::{GROUP_BYTES_DEFAULT, GROUP_BYTES_MIN, NodeId, VolumeId};
 
@@ -18,8 +18,9 @@ use crate::error::problem;
 use crate::health::usage::OpenBy;
 use crate::policy::engines::{Requirement, check_engine};
 use crate::policy::groups::new_group;
+use crate::policy::pool::Pool;
 use crate::policy::releases;
-use crate::store::state::{Change, DeletedRecord, State, VolumeRecord};
+use crate::store::state::{Change, DeletedRecord, GroupList, State, VolumeRecord};
 
 /// Smallest limit: an empty database takes half of it.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
@@ -74,12 +75,12 @@ pub(crate) fn create(
         limit_bytes: request.limit_bytes,
         initialized: false,
         writer: None,
-        groups: Vec::new(),
+        groups: GroupList::default(),
         pending: Some(new_group(
             state,
-            0,
+            &mut Pool::new(state, alive),
+            (new_id, 0),
             (Requirement::new(state, engine), ProblemCode::Mismatch),
-            alive,
         )?),
         switch: None,
         announced: 0,
@@ -206,7 +207,6 @@ pub(crate) fn delete(
 }
 
 /// Of the volumes that a node holds something of, those that it is to drop.
-pub(crate) fn to_drop(state: &State, holds: &[SegmentUse]) -> Vec<VolumeId> {
-    let held: BTreeSet<VolumeId> = holds.iter().map(|one| one.volume).collect();
-    held.into_iter().filter(|volume| state.deleted.contains_key(volume)).collect()
+pub(crate) fn to_drop(state: &State, held: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
+    held.iter().copied().filter(|volume| state.deleted.contains_key(volume)).collect()
 }

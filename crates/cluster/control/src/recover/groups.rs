@@ -138,6 +138,7 @@ impl<'a> GroupFacts<'a> {
         // A replacement whose slot is unknown is cancelled; the control plane starts it again if it is needed.
         let joining = view.joining.iter().filter_map(|(slot, holder)| {
             Some(JoiningRecord {
+                moved_for: None,
                 place: slot.filter(|slot| *slot < COPIES)?,
                 member: record(*holder),
             })

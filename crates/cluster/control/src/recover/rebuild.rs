@@ -49,7 +49,7 @@ pub(super) fn rebuild(
     let empty = State { cluster, ..State::default() };
     let old = old.filter(|old| old.cluster == cluster);
     let (had_store, old) = (old.is_some(), old.unwrap_or(&empty));
-    let state = State { volumes: BTreeMap::new(), ..old.clone() };
+    let state = State { volumes: Default::default(), ..old.clone() };
     let mut new =
         Rebuilt { state, answered: BTreeSet::new(), stale: None, had_store, warnings: Vec::new() };
     let mut usable = Vec::new();
@@ -304,7 +304,7 @@ impl Rebuilt {
             initialized: known
                 .map_or_else(|| copies().any(|copy| copy.has_data), |known| known.initialized),
             writer: known.and_then(|known| known.writer.clone()),
-            groups,
+            groups: groups.into_iter().collect(),
             pending: None,
             switch: None,
             announced: 0,
@@ -318,15 +318,15 @@ impl Rebuilt {
     fn name_volumes(&mut self, options: &Options) -> Result<(), String> {
         for (id, name) in rewind::interrupted(&self.state) {
             self.warnings.push(format!("an unfinished rewind of volume {name} is taken back"));
-            self.state.volumes.entry(id).and_modify(|volume| volume.name = name);
+            self.state.volumes.edit(id, |volume| volume.name = name);
         }
         let is_alone = self.state.volumes.len() == 1;
-        let mut volumes: Vec<&mut VolumeRecord> = self.state.volumes.values_mut().collect();
+        let mut volumes: Vec<VolumeRecord> = self.state.volumes.values().cloned().collect();
         volumes.sort_by_key(|one| {
             std::cmp::Reverse((options.names.contains_key(&one.id), one.initialized, one.epoch))
         });
         let mut taken = BTreeSet::new();
-        for volume in volumes {
+        for mut volume in volumes {
             let (id, found) = (volume.id, volume.name.clone());
             if let Some(name) = options.names.get(&id) {
                 volumes::check_name(name).map_err(|problem| problem.message)?;
@@ -347,6 +347,7 @@ impl Rebuilt {
                 ));
             }
             taken.insert(volume.name.clone());
+            self.state.volumes.put(volume);
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ pub(super) fn restore(
     sealed: u64,
 ) -> Option<String> {
     let is_followed = description.writer.as_deref() == Some(FOLLOWER);
-    let volume = state.volumes.get_mut(&description.id)?;
+    let volume = state.volumes.get(&description.id)?.clone();
     match membership(description) {
         None if !is_followed && description.region.is_none() => None,
         Some(record) if !record.phase.is_held() || is_followed && sealed <= description.epoch => {
@@ -58,7 +58,7 @@ pub(super) fn restore(
         }
         _ if registry::is_set_aside(&volume.name) => None,
         _ => {
-            volume.writer = Some(FOLLOWER.to_owned());
+            state.volumes.edit(volume.id, |volume| volume.writer = Some(FOLLOWER.to_owned()));
             Some(format!(
                 "volume {0} belongs to a global database, but its role there is unknown, so it stays \
                  read-only. Run `sixfold volume clone {0} NAME` to use its data; then delete it, remove \

@@ -165,10 +165,8 @@ impl Cluster {
 
     fn create_segment(&mut self, name: NodeId, place: &SegmentPlace) {
         hold(self.node(name), place);
-        let confirmed = [(name, self.nodes[&name].node.incarnation)];
-        self.apply(
-            groups::confirm(&self.state, place.volume, place.group, &confirmed).expect("it exists"),
-        );
+        let confirmed = [((place.volume, place.group), name, self.nodes[&name].node.incarnation)];
+        self.apply(groups::confirm_all(&self.state, &confirmed));
     }
 
     fn heartbeat(&mut self, name: NodeId) {
@@ -180,7 +178,8 @@ impl Cluster {
             registration::register(&self.state, &node.node, true, None, false).expect("accepted"),
         );
         let segments = views::segments(&self.state, name);
-        let metadata = staleness::metadata(&self.state, name, &segments, &held);
+        let metadata =
+            staleness::metadata(&self.state, name, self.state.volumes.on_node(name), &held);
         let update = NodeMetadata { segments, ..metadata };
         self.node(name).metadata.merge(&update, &held);
         update.segments.iter().for_each(|place| self.create_segment(name, place));
@@ -252,7 +251,7 @@ impl Cluster {
         if volume.epoch == 0 {
             return;
         }
-        for group in &volume.groups {
+        for group in volume.groups.iter() {
             for member in group.holders() {
                 if self.is_up(member.node) && self.copy(id, group.id, member).is_some() {
                     let copy = copy_in(self.node(member.node), id, group.id).expect("it is there");
@@ -289,7 +288,7 @@ impl Cluster {
     pub(super) fn finish_replacements(&mut self, id: VolumeId) {
         let volume = &self.state.volumes[&id];
         let mut filled = Vec::new();
-        for group in &volume.groups {
+        for group in volume.groups.iter() {
             for member in group.joining.iter().map(|one| &one.member) {
                 if self.copy(id, group.id, member).is_some_and(|copy| copy.full) {
                     filled.push(Filled {
@@ -310,7 +309,7 @@ impl Cluster {
                 copies.retain(|copy| {
                     (copy.volume, copy.group) != (volume, group) || copy.since >= former.by
                 });
-                self.apply(replace::forgotten(&self.state, volume, group, &former));
+                self.apply(replace::forgotten(&self.state, &[(volume, group, former)]));
             }
         }
     }
@@ -456,7 +455,7 @@ impl Cluster {
             assert!(found.groups.len() >= acknowledged.groups, "{found:#?}");
             assert_eq!((found.group_bytes, &found.engine), (real.group_bytes, &real.engine));
             assert!(found.epoch > real.epoch, "an epoch would be issued twice");
-            for (found, real) in found.groups.iter().zip(&real.groups) {
+            for (found, real) in found.groups.iter().zip(real.groups.iter()) {
                 assert!(found.membership_epoch > real.membership_epoch);
             }
         }
@@ -484,7 +483,7 @@ impl Cluster {
                 (&real.name, real.limit_bytes, &real.writer)
             );
             assert!(found.groups.len() >= real.groups.len());
-            for (found, real) in found.groups.iter().zip(&real.groups) {
+            for (found, real) in found.groups.iter().zip(real.groups.iter()) {
                 assert_eq!(holders(found), holders(real));
                 if !real.joining.is_empty() {
                     self.note("recovered during a replacement");

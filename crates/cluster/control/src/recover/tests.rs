@@ -136,8 +136,8 @@ fn a_backup_from_the_middle_of_a_creation_needs_the_members_word_too() {
     let mut cluster = Cluster::new(1, 2);
     let id = cluster.create("orders").expect("there are six nodes");
     let mut verification = staleness::Verification::new(&cluster.state);
-    assert!(!verification.advance(&cluster.state, Quorum::Read, &|_, _, _| false));
-    assert!(verification.advance(&cluster.state, Quorum::Read, &|_, _, _| true));
+    assert_eq!(verification.advance(&cluster.state, Quorum::Read, &|_, _, _| false), []);
+    assert_ne!(verification.advance(&cluster.state, Quorum::Read, &|_, _, _| true), []);
     assert!(verification.is_confirmed(id));
 }
 
@@ -165,11 +165,12 @@ fn a_half_written_store_is_refused_until_the_recovery_is_repeated() {
 #[test]
 fn a_rewind_is_recovered_whole_or_not_at_all_whichever_nodes_had_heard_of_it() {
     let (mut cluster, [old, new]) = cluster(["orders", "other"]);
-    for volume in cluster.state.volumes.values_mut() {
+    for mut volume in cluster.state.volumes.values().cloned().collect::<Vec<_>>() {
         (volume.initialized, volume.engine) = (true, registry::EngineVersion::default());
         if volume.id == new {
             "orders.rewinding".clone_into(&mut volume.name);
         }
+        cluster.state.volumes.put(volume);
     }
     for (from, to, kept) in [(old, new, "orders.before-1"), (new, old, "orders.undone-2")] {
         cluster.settle();

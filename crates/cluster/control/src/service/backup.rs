@@ -76,6 +76,7 @@ impl Service {
             };
             let is_due = |volume: &&VolumeRecord| {
                 inner.archivers.awaits(volume.id, volume.epoch)
+                    && volume.initialized
                     && inner.is_current(volume.id)
                     && is_closed(&inner.scene(volume), ANNOUNCE_AFTER)
                     && volume.groups.iter().all(&can_open)
@@ -121,6 +122,6 @@ impl Service {
         if let Err(problem) = self.describe(id) {
             tracing::warn!(%id, problem = problem.message, "the nodes have not stored the volume's name yet");
         }
-        self.lock().volume_info(id)
+        super::volumes::show(self.lock(), id)
     }
 }

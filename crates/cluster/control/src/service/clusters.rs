@@ -279,7 +279,7 @@ impl Service {
         }
         let servers = |volume: &VolumeRecord| {
             let declared = inner.declared.get(&volume.id).copied().unwrap_or(0);
-            let heard = inner.instances.values().filter(|(beat, _)| beat.volume == volume.id);
+            let heard = inner.instances.of(volume.id);
             let heard = heard.map(|(beat, at)| (beat, at.elapsed()));
             let found = endpoints::endpoints(volume, declared, heard, inner.began.elapsed());
             inner.with_primary_writer(volume.id, found)
@@ -361,7 +361,7 @@ impl Service {
             return self.create_volume(&request, engine).map(drop);
         };
         // With those that a rewind has set aside.
-        let volumes = self.volumes().into_iter().filter(|_| !keep_volume);
+        let volumes = self.heads(|_| !keep_volume);
         for volume in volumes.filter(|volume| NameSuffix::split(&volume.name).0 == name) {
             self.delete(volume.id, &DeleteVolume { force: true })?;
         }

@@ -256,10 +256,11 @@ impl World {
         self.run(Service::watch_once);
         for name in NODES {
             let cluster = self.cluster;
-            let told =
-                self.run(|service| service.register(&registration(name, cluster), None, None));
+            let told = self.run(|service| {
+                service.node_heartbeat(&crate::fixtures::report(registration(name, cluster)))
+            });
             let Some(told) = told else { return };
-            let told = told.expect("of this cluster").registered.cluster;
+            let told = told.expect("of this cluster").answer.registered.cluster;
             assert_eq!(*self.cluster.get_or_insert(told), told, "the cluster is another one");
         }
         // The writer first: what replicas need is kept before they have said so.
@@ -392,7 +393,7 @@ fn create(world: &mut World) {
     world.volume = made.id;
     world.join_cast("w", InstanceRole::Writer);
     world.take_over("w", 0);
-    let all = world.ask(Service::volumes);
+    let all = world.ask(|service| service.status(usize::MAX).volumes);
     assert_eq!(all.len(), 1, "{all:#?}");
     assert!(world.is_settled(&["w"]) && all[0].initialized && all[0].groups.len() == 1);
 }
@@ -463,7 +464,7 @@ fn delete(world: &mut World) {
     assert!(left.expect("it was there, or is gone").deleted);
     let gone = world.ask(|service| service.volume(id)).expect_err("gone");
     assert_eq!(gone.code, ProblemCode::Deleted);
-    assert!(world.ask(Service::volumes).is_empty());
+    assert!(world.ask(|service| service.status(0).volumes).is_empty());
 }
 
 type Begin = fn(&Gauges) -> World;

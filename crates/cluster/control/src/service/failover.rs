@@ -32,13 +32,13 @@ impl Inner {
             writer,
             epoch: volume.epoch,
             geometry_epoch: volume.geometry_epoch,
-            news: self.news,
+            news: self.news.of_volume(volume.id),
             order: self.heartbeats.order(instance),
         })
     }
 
     pub(super) fn scene<'a>(&'a self, volume: &'a VolumeRecord) -> Scene<'a> {
-        let beats = self.instances.values().map(|(beat, _)| beat);
+        let beats = self.instances.of(volume.id).map(|(beat, _)| beat);
         let unmet = self.clusters.reports.fitness.of_instances(volume.id);
         Scene { unmet, ..Scene::new(volume, beats, &self.heartbeats) }
     }
@@ -97,7 +97,7 @@ impl Service {
             inner.declared.remove(&volume);
         }
         let told = (beat.role, beat.epoch, beat.state.clone());
-        let before = inner.instances.insert(name.clone(), (beat, Instant::now()));
+        let before = inner.instances.insert((beat, Instant::now()));
         if before.map(|(beat, _)| (beat.role, beat.epoch, beat.state)) != Some(told) {
             self.stir.send_replace(()); // whoever follows it
         }
@@ -116,9 +116,24 @@ impl Service {
             return Ok(()); // The writer reports them again.
         }
         let (change, took) = replace::finish(&inner.state, volume, epoch, filled)?;
+        let was_moved = |one: &&Filled| {
+            let mut joining = inner
+                .state
+                .volumes
+                .group((volume, one.group))
+                .into_iter()
+                .flat_map(|group| &group.joining);
+            joining.any(|joining| joining.member.node == one.node && joining.moved_for.is_some())
+        };
+        let (moved, replaced): (Vec<_>, Vec<_>) = took.into_iter().partition(was_moved);
         inner.commit(change.into_iter().collect())?;
-        self.gauges.replaced.inc_by(took.len() as u64);
-        for one in took {
+        inner.balancer.completed += moved.len() as u64;
+        self.gauges.moved.inc_by(moved.len() as u64);
+        self.gauges.replaced.inc_by(replaced.len() as u64);
+        for one in moved {
+            tracing::info!(%volume, group = one.group, to = %one.node, "segment moved");
+        }
+        for one in replaced {
             tracing::info!(%volume, group = one.group, node = %one.node, "new member has caught up; replacement complete");
         }
         Ok(())

@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 
 use registry::{ControlStatus, InstanceInfo, Problem, ProblemCode};
 use tokio::sync::watch;
-use types::{ClusterId, VolumeId};
+use types::ClusterId;
 
 use super::cluster_state::Clusters;
-use super::inner::{HEARD_WITHIN, Inner};
+use super::inner::{Balancer, HEARD_WITHIN, Inner};
+use super::news::News;
 use super::observed::Observed;
 use super::stop_requests::CleanStops;
 use super::suspensions::Suspensions;
 use crate::health::heartbeats::Heartbeats;
+use crate::health::instances::Instances;
 use crate::health::node_starts::NodeStarts;
 use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
@@ -76,7 +78,7 @@ impl Service {
             verification: Verification::new(&state),
             stale: None,
             state,
-            news: random_id()? as u64,
+            news: News::new(random_id()? as u64),
             heard: BTreeMap::new(),
             starts: NodeStarts::default(),
             observed: Observed::default(),
@@ -84,7 +86,7 @@ impl Service {
             replace_after: patience.replace_after,
             findings: Findings::new(patience.replace_slow_after, Instant::now()),
             unbuildable: BTreeMap::new(),
-            instances: BTreeMap::new(),
+            instances: Instances::default(),
             declared: BTreeMap::new(),
             regions: Regions::new(random_id()? as u64, Instant::now()),
             archivers: Archivers::new(Instant::now()),
@@ -95,7 +97,8 @@ impl Service {
             clones: crate::policy::seed::UnfinishedClones::default(),
             accounts: Accounts::new(),
             heartbeats: Heartbeats::new(Instant::now()),
-            tended: VolumeId(0),
+            tended: BTreeMap::new(),
+            balancer: Balancer::default(),
         };
         let service = Service {
             inner: Mutex::new(inner),
@@ -114,6 +117,12 @@ impl Service {
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
         // State changes by whole records after they are durable, so it is whole even after a panic.
         env::lock(&self.inner)
+    }
+
+    /// [`Service::lock`] for one step of long work. The lock is not fair, so those that wait get a moment first.
+    pub(super) fn lock_in_turn(&self) -> MutexGuard<'_, Inner> {
+        std::thread::sleep(Duration::from_micros(200));
+        self.lock()
     }
 
     /// Makes a decision that may give segments to nodes; not before it is known which of them live.
@@ -147,9 +156,9 @@ impl Service {
         self.gauges.stale.set(i64::from(inner.check_store().is_err()));
         self.gauges.nodes.set(count(inner.state.nodes.len()));
         self.gauges.volumes.set(count(inner.state.volumes.len()));
-        self.gauges.unconfirmed.set(count(groups::unconfirmed(&inner.state).len()));
-        let groups = inner.state.volumes.values().flat_map(|volume| &volume.groups);
-        self.gauges.joining.set(count(groups.map(|group| group.joining.len()).sum()));
+        self.gauges.unconfirmed.set(count(groups::count_unconfirmed(&inner.state)));
+        let groups = inner.state.volumes.changing();
+        self.gauges.joining.set(count(groups.map(|(_, group)| group.joining.len()).sum()));
         let (now, nodes) = (Instant::now(), inner.state.nodes.keys());
         let suspect = nodes.filter(|node| inner.findings.suspect(**node, now).is_some());
         self.gauges.suspect.set(count(suspect.count()));
@@ -163,8 +172,9 @@ impl Service {
         self.lock().state.cluster
     }
 
-    pub(crate) fn status(&self) -> ControlStatus {
-        let volumes = self.volumes();
+    /// With at most so many groups of each volume.
+    pub(crate) fn status(&self, groups_max: usize) -> ControlStatus {
+        let volumes = self.volumes(|_| true, groups_max).into_iter().map(|of| of.volume).collect();
         let inner = self.lock();
         let instances = inner.instances.values().map(|(heartbeat, heard)| InstanceInfo {
             heartbeat: heartbeat.clone(),

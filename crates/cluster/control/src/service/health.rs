@@ -75,9 +75,7 @@ impl Inner {
             need: cluster.map_or(WriterNeed::Met, |cluster| {
                 waiting::writer_need(fleet, cluster, is_rebooting)
             }),
-            live_bytes: volume
-                .limit_bytes
-                .and_then(|_| usage::live_bytes(volume, self.instances.values())),
+            live_bytes: usage::live_bytes(volume, self.instances.of(volume.id)),
             is_suspended: self.suspensions.is_suspended(volume.id),
             exceeds_rpo_limit: view.is_some_and(|view| {
                 view.rpo_limit().is_some_and(|limit| view.rpo().is_none_or(|rpo| rpo > limit))
@@ -91,14 +89,17 @@ impl Inner {
         let state = |node: &NodeId| (*node, self.node_health(*node, fleet.now).state);
         let storage = Storage {
             nodes: self.state.nodes.keys().map(state).collect(),
-            rebuilding: self.accounts.rebuilding().collect(),
+            rebuilding: self.accounts.rebuilding().clone(),
         };
         let mut volumes = BTreeMap::new();
         let finished = self.state.volumes.values().filter(|it| !registry::is_unfinished(&it.name));
         for volume in finished.filter(|volume| !volume.groups.is_empty()) {
             let (facts, mut watch) =
                 (self.stall_facts(&fleet, volume), self.watch(&fleet, volume.id));
-            let (missing, before) = (stalls::missing_copies(&storage, &facts), watch.stall.clone());
+            let (missing, before) = (
+                stalls::missing_copies(&storage, &facts, &self.state.volumes),
+                watch.stall.clone(),
+            );
             watch.observe(stalls::judge(&facts, &missing), is_new_leader, fleet.now);
             match &watch.stall {
                 same if *same == before => {}

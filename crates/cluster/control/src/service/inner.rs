@@ -7,22 +7,24 @@ use registry::{NodeState, Problem};
 use types::{NodeId, VolumeId};
 
 use super::cluster_state::Clusters;
+use super::news::News;
 use super::observed::Observed;
 use super::stop_requests::CleanStops;
 use super::suspensions::Suspensions;
 use crate::health::heartbeats::Heartbeats;
+use crate::health::instances::Instances;
 use crate::health::liveness::DOWN_AFTER;
 use crate::health::node_starts::NodeStarts;
 use crate::health::regions::Regions;
 use crate::health::slow_nodes::Findings;
-use crate::health::usage::{Accounts, Heard};
+use crate::health::usage::Accounts;
 use crate::policy::backup::Archivers;
 use crate::policy::names::Copying;
 use crate::policy::replace::{self, Health};
 use crate::policy::staleness::Verification;
+use crate::store::Store;
 use crate::store::records::RecordChange;
-use crate::store::state::{Change, GroupRecord, State};
-use crate::store::{CHANGES_AT_ONCE, Store};
+use crate::store::state::{Change, State};
 
 /// Nodes that live are heard within this time of a start.
 pub(super) const HEARD_WITHIN: Duration = Duration::from_secs(3);
@@ -30,8 +32,7 @@ pub(super) const HEARD_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct Inner {
     pub store: Store,
     pub state: State,
-    /// Moves with every change; begins where no other life of this process was.
-    pub news: u64,
+    pub news: News,
     /// When each node was last heard with an open store, in this life of the process.
     pub heard: BTreeMap<NodeId, Instant>,
     pub starts: NodeStarts,
@@ -39,7 +40,7 @@ pub(super) struct Inner {
     /// When this life began: nobody is silent for longer.
     pub began: Instant,
     pub replace_after: Duration,
-    pub instances: BTreeMap<String, Heard>,
+    pub instances: Instances,
     /// The newest epoch of each volume whose writer has declared that it works.
     pub declared: BTreeMap<VolumeId, u64>,
     pub archivers: Archivers,
@@ -56,8 +57,9 @@ pub(super) struct Inner {
     pub unbuildable: BTreeMap<NodeId, Vec<registry::UnbuildablePages>>,
     pub regions: Regions,
     pub heartbeats: Heartbeats,
-    /// The closed volume that was cared for last.
-    pub tended: VolumeId,
+    /// When each closed volume was last given a caretaker.
+    pub tended: BTreeMap<VolumeId, Instant>,
+    pub balancer: Balancer,
     /// Which volumes the nodes have confirmed in this term.
     pub verification: Verification,
     pub stale: Option<Stale>,
@@ -80,18 +82,20 @@ impl Inner {
     pub(super) fn commit_with_records(
         &mut self,
         mut changes: Vec<Change>,
-        records: Vec<RecordChange>,
+        mut records: Vec<RecordChange>,
     ) -> Result<(), Problem> {
         if changes.is_empty() && records.is_empty() {
             return Ok(());
         }
         self.check_store()?;
         self.record_names(&mut changes);
+        records.extend(self.balance_if_new(&changes));
         self.store.commit_both(&changes, &records)?;
         records.into_iter().for_each(|record| self.clusters.records.apply(record));
-        let news = changes.iter().any(|change| self.state.is_news(change));
-        changes.into_iter().for_each(|change| self.state.apply(change));
-        self.news = self.news.wrapping_add(u64::from(news));
+        for change in changes {
+            self.news.note(&self.state, &change);
+            self.state.apply(change);
+        }
         Ok(())
     }
 
@@ -127,31 +131,34 @@ impl Inner {
         }
     }
 
-    /// Begins and gives up replacements, as nodes are and are meant to be.
-    pub(super) fn tend_members(&mut self) -> Result<(), Problem> {
+    /// Begins and gives up some replacements, as nodes are and are meant to be. Returns whether it has changed any.
+    pub(super) fn tend_members(&mut self) -> Result<bool, Problem> {
         if self.is_deaf() {
-            return Ok(());
+            return Ok(false);
         }
         let now = Instant::now();
         let found = |volume, node| self.findings.of(volume, node, now);
-        let mut changes = {
-            let health = self.health();
-            replace::plan(&self.state, &replace::Nodes { health: &health, found: &found })
+        let changes = {
+            let nodes = replace::Nodes { health: &self.health(), found: &found };
+            replace::plan_for(&self.state, &nodes, &|volume| self.is_current(volume))
         };
-        changes.retain(
-            |change| matches!(change, Change::Volume(volume) if self.is_current(volume.id)),
-        );
+        self.commit_members(changes)
+    }
+
+    /// Commits changes of groups' members. Returns whether there were any.
+    pub(super) fn commit_members(&mut self, changes: Vec<Change>) -> Result<bool, Problem> {
         for change in &changes {
             if let Change::Volume(volume) = change {
-                let joint = |group: &GroupRecord| {
-                    let joins = group.joining.iter();
-                    joins.map(|of| format!("{}/{}", group.id, of.member.node)).collect::<Vec<_>>()
-                };
-                let joint: Vec<String> = volume.groups.iter().flat_map(joint).collect();
+                let changed = volume.changed_groups(self.state.volumes.get(&volume.id));
+                let joint = changed.into_iter().filter_map(|(_, group)| group).flat_map(|group| {
+                    group.joining.iter().map(|of| format!("{}/{}", group.id, of.member.node))
+                });
+                let joint: Vec<String> = joint.collect();
                 tracing::info!(volume = volume.name, ?joint, "member replacements changed");
             }
         }
-        changes.chunks(CHANGES_AT_ONCE).try_for_each(|some| self.commit(some.to_vec()))
+        let has_changed = !changes.is_empty();
+        self.commit(changes).map(|()| has_changed)
     }
 
     /// Whether nodes that live may not have been heard yet in this life.
@@ -159,4 +166,12 @@ impl Inner {
         self.began.elapsed() < HEARD_WITHIN
             && self.state.nodes.keys().any(|node| !self.heard.contains_key(node))
     }
+}
+
+/// What the balancer remembers in one term.
+#[derive(Default)]
+pub(super) struct Balancer {
+    pub completed: u64,
+    /// When each node last had part in a move for load.
+    pub moved_for_load: BTreeMap<NodeId, Instant>,
 }

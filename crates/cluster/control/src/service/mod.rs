@@ -5,17 +5,20 @@
 
 mod activation;
 mod backup;
+mod balance;
 mod clean_stop;
 mod cluster_state;
 mod clusters;
 mod failover;
 mod fitness;
+pub(crate) mod fleet;
 mod global;
 mod handle;
 mod health;
 mod idle_repair;
 mod inner;
 mod names;
+mod news;
 mod nodes;
 mod observed;
 mod rename;

@@ -39,8 +39,7 @@ impl Service {
             self.stir.send_replace(());
         }
         drop(inner);
-        let mut own =
-            self.volumes().into_iter().filter(|volume| NameSuffix::split(&volume.name).0 == to);
+        let mut own = self.heads(|name| NameSuffix::split(name).0 == to);
         own.try_for_each(|volume| self.describe(volume.id))?;
         self.db_cluster(to)
     }

@@ -13,9 +13,9 @@ use crate::health::liveness::STALE_AFTER;
 use crate::policy::replicas;
 
 impl Inner {
-    fn heard_instances(&self) -> Vec<(&InstanceHeartbeat, Duration)> {
+    fn heard_instances(&self, volume: VolumeId) -> Vec<(&InstanceHeartbeat, Duration)> {
         let followers = self.regions.globals.values().filter_map(|live| live.as_writer.as_ref());
-        self.instances.values().chain(followers).map(|(beat, at)| (beat, at.elapsed())).collect()
+        self.instances.of(volume).chain(followers).map(|(beat, at)| (beat, at.elapsed())).collect()
     }
 
     /// What a volume's replicas hold back, and its writer.
@@ -24,7 +24,7 @@ impl Inner {
         volume: VolumeId,
         epoch: u64,
     ) -> (Option<Lsn>, Option<WriterSeen>) {
-        let mut heard = self.heard_instances();
+        let mut heard = self.heard_instances(volume);
         let writer = replicas::writer(volume, epoch, &heard);
         // Time in which this process stood still costs no replica its hold.
         for (beat, silent) in heard.iter_mut().filter(|(beat, _)| beat.volume == volume) {
@@ -39,7 +39,7 @@ impl Service {
     pub(crate) fn instances(&self, id: VolumeId) -> Result<Vec<registry::InstanceInfo>, Problem> {
         let inner = self.lock();
         inner.state.volume(id)?;
-        let heard = inner.instances.values().filter(|(beat, _)| beat.volume == id);
+        let heard = inner.instances.of(id);
         let info = |(beat, at): &(InstanceHeartbeat, Instant)| registry::InstanceInfo {
             heartbeat: beat.clone(),
             seen_ms_ago: crate::health::usage::milliseconds(at.elapsed()),
@@ -63,7 +63,7 @@ impl Service {
         let inner = self.lock();
         let is_alive = inner.alive();
         VolumeSpace {
-            durable: replicas::durable(volume, &inner.heard_instances()),
+            durable: replicas::durable(volume, &inner.heard_instances(volume)),
             nodes: inner.accounts.space(volume).filter(|space| is_alive(space.node)).collect(),
         }
     }
@@ -76,7 +76,10 @@ impl Service {
         {
             let inner = self.lock();
             let volume = inner.state.volume(id)?;
-            replicas::admit(volume, &beat, &inner.heard_instances())?;
+            let mut heard = inner.heard_instances(id);
+            let namesake = inner.instances.get(&beat.name).filter(|(other, _)| other.volume != id);
+            heard.extend(namesake.map(|(other, at)| (other, at.elapsed())));
+            replicas::admit(volume, &beat, &heard)?;
             // Until it knows better it may read as of where the low-water mark is now.
             let writer = inner.of_replicas(id, volume.epoch).1;
             beat.reads_from = writer.and_then(|writer| writer.low_water_mark);

@@ -74,7 +74,8 @@ impl Inner {
             accounts.has_reported(node) && staleness::vouches(state, member, full)
         });
         // Nodes were sent nothing about those volumes so far.
-        self.news = self.news.wrapping_add(u64::from(confirmed));
+        let confirmed = confirmed.iter().filter_map(|id| state.volumes.get(id));
+        confirmed.for_each(|volume| self.news.note_confirmed(volume));
     }
 }
 

@@ -1,7 +1,9 @@
 //! Volumes: creation, epochs, growth, limits, deletion.
 
+use std::sync::MutexGuard;
 use std::time::Instant;
 
+use registry::changes::VolumeChanges;
 use registry::{
     AddGroup, CreateVolume, DeleteVolume, Endpoints, EngineVersion, GroupAdded, LimitVolume,
     OpenVolume, Problem, ProblemCode, Rescue, Rescued, VolumeInfo, VolumeUse, WithEngine,
@@ -14,9 +16,17 @@ use crate::error::problem;
 use crate::health::usage::live_bytes;
 use crate::policy::{endpoints, global, groups, replace, rewind, views, volumes};
 use crate::store::random_id;
-use crate::store::state::{Change, GroupRecord};
+use crate::store::state::{Change, VolumeRecord};
+
+/// A volume as the API shows it. That takes long for a large one, so the lock is released first.
+pub(super) fn show(inner: MutexGuard<'_, Inner>, id: VolumeId) -> Result<VolumeInfo, Problem> {
+    let (volume, nodes) = (inner.state.volume(id)?.clone(), inner.state.without_volumes());
+    drop(inner);
+    Ok(views::volume_info(&nodes, &volume))
+}
 
 impl Inner {
+    /// [`show`] for a caller that needs the lock afterwards.
     pub(super) fn volume_info(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
         self.state.volume(id).map(|volume| views::volume_info(&self.state, volume))
     }
@@ -28,25 +38,66 @@ impl Inner {
             return Ok(self.accounts.of(named, deleted.nodes.iter().copied(), None, seen));
         }
         let volume = self.state.volume(id)?;
-        let members = volume.all_groups().flat_map(GroupRecord::holders);
         let named = (id, volume.name.clone(), false);
-        let live = live_bytes(volume, self.instances.values());
-        Ok(self.accounts.of(named, members.map(|member| member.node), live, seen))
+        let live = live_bytes(volume, self.instances.of(id));
+        Ok(self.accounts.of(named, self.state.volumes.nodes_of(id), live, seen))
     }
 }
 
 impl Service {
-    pub(crate) fn volumes(&self) -> Vec<VolumeInfo> {
+    /// The volumes whose names are wanted, by name, with at most so many groups of each.
+    pub(crate) fn volumes(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        groups_max: usize,
+    ) -> Vec<WithEngine<VolumeInfo>> {
         let inner = self.lock();
-        let volumes = inner.state.volumes.values();
-        let mut infos: Vec<_> =
-            volumes.map(|volume| views::volume_info(&inner.state, volume)).collect();
-        infos.sort_by(|a, b| a.name.cmp(&b.name));
-        infos
+        let wanted = inner.state.volumes.values().filter(|volume| is_wanted(&volume.name));
+        let (mut volumes, nodes) =
+            (wanted.cloned().collect::<Vec<_>>(), inner.state.without_volumes());
+        drop(inner);
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        let show = |record: &VolumeRecord| WithEngine {
+            volume: views::volume_with(&nodes, record, record.groups.iter().take(groups_max)),
+            engine: record.engine.clone(),
+        };
+        volumes.iter().map(show).collect()
+    }
+
+    /// The volumes whose names are wanted, without their groups.
+    pub(super) fn heads(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = VolumeInfo> {
+        self.volumes(is_wanted, 0).into_iter().map(|of| of.volume)
     }
 
     pub(crate) fn volume(&self, id: VolumeId) -> Result<VolumeInfo, Problem> {
-        self.lock().volume_info(id)
+        show(self.lock(), id)
+    }
+
+    /// A volume with the groups that have changed since these news, if they are of this term (rule C332).
+    pub(crate) fn volume_changes(
+        &self,
+        id: VolumeId,
+        since: Option<u64>,
+    ) -> Result<VolumeChanges, Problem> {
+        let inner = self.lock();
+        let (record, since) = (inner.state.volume(id)?, inner.news.known(since));
+        let (engine, news) = (record.engine.clone(), Some(inner.news.of_volume(id)));
+        let volume = match since {
+            Some(since) => {
+                let changed =
+                    inner.news.groups_since(id, since).filter_map(|index| record.groups.get(index));
+                views::volume_with(&inner.state, record, changed)
+            }
+            None => show(inner, id)?,
+        };
+        Ok(VolumeChanges {
+            volume: WithEngine { volume, engine },
+            news,
+            is_partial: since.is_some(),
+        })
     }
 
     /// A volume's name, also after it was deleted.
@@ -88,7 +139,7 @@ impl Service {
             tracing::info!(volume = wish.name, %id, "volume created");
         }
         self.measure(&inner);
-        inner.volume_info(id)
+        show(inner, id)
     }
 
     pub(crate) fn open(&self, id: VolumeId, wish: &OpenVolume) -> Result<VolumeInfo, Problem> {
@@ -111,7 +162,7 @@ impl Service {
         inner.heartbeats.opened(id);
         inner.accounts.note_opened(id, &wish.instance);
         self.stir.send_replace(());
-        let info = inner.volume_info(id)?;
+        let info = show(inner, id)?;
         tracing::info!(
             volume = info.name,
             epoch = info.epoch,
@@ -134,7 +185,7 @@ impl Service {
             inner.declared.insert(id, report.epoch);
             self.stir.send_replace(());
         }
-        inner.volume_info(id)
+        show(inner, id)
     }
 
     pub(crate) fn add_group(&self, id: VolumeId, wish: &AddGroup) -> Result<GroupAdded, Problem> {
@@ -147,8 +198,8 @@ impl Service {
         inner.commit(change.into_iter().collect())?;
         self.gauges.groups_added.inc();
         self.measure(&inner);
-        let info = inner.volume_info(id)?;
-        let group = info.groups.last().cloned();
+        let info = inner.state.volume(id)?;
+        let group = info.groups.last().map(|group| views::group_info(&inner.state, group));
         let group =
             group.ok_or_else(|| problem(ProblemCode::Internal, "the new group is missing"))?;
         tracing::info!(
@@ -171,7 +222,7 @@ impl Service {
         let shared = member.map(|record| record.limit(wish.limit_bytes)).transpose()?;
         let record = shared.map(|record| Change::Global(Box::new(record)));
         inner.commit(changes.into_iter().chain(record).collect())?;
-        inner.volume_info(id)
+        show(inner, id)
     }
 
     pub(crate) fn delete(&self, id: VolumeId, wish: &DeleteVolume) -> Result<VolumeUse, Problem> {
@@ -185,7 +236,7 @@ impl Service {
         if let Some(volume) = inner.state.volumes.get(&id) {
             inner.clusters.check_deletion(volume, wish.force)?;
         }
-        let open = inner.accounts.open_by(id, inner.instances.values());
+        let open = inner.accounts.open_by(id, inner.instances.of(id));
         let changes = volumes::delete(&inner.state, id, open, wish.force)?;
         if !changes.is_empty() {
             let is_scratch = registry::is_temporary(&inner.state.volume(id)?.name);
@@ -204,7 +255,7 @@ impl Service {
         let volume = inner.state.volume(id)?;
         rewind::check_in_use(volume, ProblemCode::NotFound)?;
         let declared = inner.declared.get(&id).copied().unwrap_or(0);
-        let heard = inner.instances.values().map(|(beat, at)| (beat, at.elapsed()));
+        let heard = inner.instances.of(id).map(|(beat, at)| (beat, at.elapsed()));
         let found = endpoints::endpoints(volume, declared, heard, inner.began.elapsed());
         Ok(endpoints::without_unfit(found, |name| inner.is_unfit(id, name)))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use registry::{Problem, ProblemCode};
 use serde::Serialize;
-use types::ClusterId;
+use types::{ClusterId, VolumeId};
 
 use super::election::Leadership;
 use super::format::{
@@ -16,7 +16,7 @@ use super::format::{
 use super::groups::{self, Groups, Update};
 use super::meta::{Compare, MetaError, MetaStore, Write};
 use super::random::random_id;
-use super::state::{Change, State};
+use super::state::{Change, State, VolumeRecord};
 use crate::error::problem;
 
 /// Records written in one step: etcd takes 128 operations and 1.5 MiB.
@@ -118,13 +118,60 @@ impl Store {
         changes: &[Change],
         more: Vec<Write>,
     ) -> Result<Option<u64>, MetaError> {
+        self.with_groups(|store, groups| store.write_with(groups, changes, more))
+    }
+
+    fn with_groups(
+        &mut self,
+        write: impl FnOnce(&mut Store, &mut Groups) -> Result<Option<u64>, MetaError>,
+    ) -> Result<Option<u64>, MetaError> {
         let mut groups = match self.groups.take() {
             Some(groups) => groups,
             None => groups::read(&self.meta.read("")?.records).map_err(MetaError::Refused)?.1,
         };
-        let written = self.write_with(&mut groups, changes, more);
+        let written = write(self, &mut groups);
         self.groups = OnceCell::from(groups);
         written
+    }
+
+    /// Writes one transaction of a new, large volume's groups, which count only once [`Store::commit`] has stored its record.
+    /// False when none is left.
+    pub fn stage(&mut self, volume: &VolumeRecord) -> Result<bool, Problem> {
+        let mut count = 0;
+        self.commit_with(|store| {
+            store.with_groups(|store, groups| {
+                let puts = groups.next_to_stage(volume, WRITES_AT_ONCE);
+                let puts = puts.map_err(|error| MetaError::Refused(error.into()))?;
+                count = puts.len();
+                if count == 0 {
+                    return Ok(Some(store.last));
+                }
+                groups.staged(volume, count);
+                store.step(puts)
+            })
+        })?;
+        Ok(count > 0)
+    }
+
+    /// Gives up a volume that was staged and never committed.
+    pub fn unstage(&mut self, id: VolumeId) {
+        self.groups.get_mut().into_iter().for_each(|groups| groups.unstage(id));
+    }
+
+    /// Removes one transaction of obsolete group records. False when none is left.
+    pub fn sweep(&mut self) -> Result<bool, Problem> {
+        if self.groups.get().is_none_or(|groups| groups.obsolete.is_empty()) {
+            return Ok(false);
+        }
+        let remove =
+            |store: &mut Store, groups: &mut Groups| store.remove_some(&mut groups.obsolete);
+        self.commit_with(|store| store.with_groups(remove)).map(|()| true)
+    }
+
+    fn remove_some(&mut self, paths: &mut Vec<String>) -> Result<Option<u64>, MetaError> {
+        let kept = paths.len().saturating_sub(WRITES_AT_ONCE);
+        let revision = self.step(paths[kept..].iter().map(|path| Write::remove(path)).collect())?;
+        Ok(revision.inspect(|_| paths.truncate(kept)))
     }
 
     fn write_with(
@@ -134,10 +181,7 @@ impl Store {
         more: Vec<Write>,
     ) -> Result<Option<u64>, MetaError> {
         while !groups.garbage.is_empty() {
-            let kept = groups.garbage.len().saturating_sub(WRITES_AT_ONCE);
-            let removals = groups.garbage[kept..].iter().map(|path| Write::remove(path));
-            let Some(_) = self.step(removals.collect())? else { return Ok(None) };
-            groups.garbage.truncate(kept);
+            let Some(_) = self.remove_some(&mut groups.garbage)? else { return Ok(None) };
         }
         let mut update = Update::default();
         let writes = writes_of(changes, groups, &mut update);
@@ -151,7 +195,7 @@ impl Store {
             Change::Volume(volume) => volume.needs_new_release(),
             Change::Node(_) | Change::Deleted(_) => false,
         };
-        if changes.iter().any(is_new_kind) || (groups.is_empty() && !puts.is_empty()) {
+        if changes.iter().any(is_new_kind) || (groups.is_empty() && update.has_split()) {
             writes.push(Write::put(FORMAT_PATH, SPLIT_FORMAT.to_owned()));
         }
         if writes.len() + puts.len() + update.superseded.len() <= WRITES_AT_ONCE {

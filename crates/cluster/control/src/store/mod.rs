@@ -5,16 +5,21 @@
 //! (its layout), [`election`] (who may write), [`handle`] (writing), [`replace`] (recovery).
 
 pub(crate) mod directory;
+pub(crate) mod disks;
 pub(crate) mod election;
 mod format;
+mod group_list;
 mod groups;
 mod handle;
+mod members;
 pub(crate) mod membership;
 pub mod meta;
 mod random;
 pub(crate) mod records;
 mod replace;
 pub(crate) mod state;
+mod volume;
+mod volumes;
 
 pub(crate) use format::{load, owner};
 pub(crate) use handle::{CHANGES_AT_ONCE, Store};

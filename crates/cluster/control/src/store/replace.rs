@@ -30,7 +30,9 @@ impl Store {
         ];
         let found = owner(&*meta)?.map(|_| load_with_groups(&*meta)).transpose()?;
         begin.extend(found.is_none().then(|| Write::put(FORMAT_PATH, FORMAT.to_owned())));
-        let (old, groups) = found.unwrap_or_default();
+        let (old, mut groups) = found.unwrap_or_default();
+        // A volume may come back whose deletion the nodes have missed.
+        groups.garbage.append(&mut groups.obsolete);
         let last = done(meta.write(&[leadership.held()], &begin)?)?;
         let mut store = Store { meta, leadership, last, groups: OnceCell::from(groups) };
         let nodes = state.nodes.values().cloned().map(Change::Node);

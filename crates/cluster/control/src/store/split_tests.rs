@@ -150,8 +150,37 @@ fn a_volume_stays_in_the_released_form_until_it_is_large_and_then_changes_cost_l
         tenures: Vec::new(),
     };
     world.store.write(&[Change::Deleted(deleted)]).expect("deleted");
-    world.store.write(&[]).expect("the next change");
+    while world.store.sweep().expect("removed") {}
     assert_eq!((world.stored(), world.group_records()), (None, 0));
+}
+
+#[test]
+fn a_new_volumes_groups_are_written_between_other_changes_and_count_only_with_its_record() {
+    let new = volume(LARGE, 2);
+    for (is_finished, restarts) in [(true, false), (false, false), (false, true)] {
+        let other = VolumeRecord { id: VolumeId(99), ..volume(1, 1) };
+        let mut world = World::released(&other);
+        while world.store.stage(&new).expect("written") {
+            assert!(world.put(&other));
+            assert_eq!((world.stored(), world.format().as_str()), (None, FORMAT));
+        }
+        if is_finished {
+            let before = world.limited.operations.load(SeqCst);
+            assert!(world.put(&new));
+            assert_eq!(world.limited.operations.load(SeqCst) - before, 3);
+            assert_eq!(
+                (world.stored().as_ref(), world.format().as_str()),
+                (Some(&new), SPLIT_FORMAT)
+            );
+        } else if restarts {
+            world.restart();
+            assert!(world.put(&other));
+        } else {
+            world.store.unstage(ID);
+        }
+        while world.store.sweep().expect("removed") {}
+        assert_eq!(world.group_records(), if is_finished { LARGE as usize } else { 0 });
+    }
 }
 
 #[test]
@@ -191,6 +220,7 @@ fn a_recovery_replaces_a_split_volume_and_a_missing_group_is_noticed() {
 
     world.restart();
     world.store.write(&[]).expect("the next change");
+    while world.store.sweep().expect("removed") {}
     let (path, _) = world.limited.read("groups/").expect("read").records.pop_last().expect("some");
     world.limited.write(&[], &[Write::remove(&path)]).expect("removed");
     let error = format!("{:#}", load(&*world.limited).expect_err("incomplete"));

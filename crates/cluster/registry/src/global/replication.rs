@@ -153,7 +153,7 @@ pub struct FollowerRequest {
 pub enum FollowerAction {
     /// Raises the epoch.
     Open,
-    /// Adds a group, if the volume has fewer than this many.
+    /// Adds at least one group, if the volume has fewer than this many.
     Grow {
         /// The follower's epoch.
         epoch: u64,

@@ -8,7 +8,7 @@
 //! | `CreateSegment`, `DropSegment`, `ListSegments`, `AskInventory`, `DescribeVolume` | here |
 //! | `PauseFlushes`, `SeedClone`, `SeedImage`, `AskFileUse` | `seed` |
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use protocol::{Input, Segment};
 use registry::{Member, SegmentPlace};
@@ -16,10 +16,14 @@ use types::{Epoch, GroupId, Holder, MembershipEpoch, SegmentId, VolumeId};
 use wire::{Message, Peer, Refusal, SegmentSpec};
 
 use crate::log::event_loop::LogLoop;
+use crate::log::held::Held;
 use crate::metadata;
 use crate::net::channels::{LOG_LOOP, Mail};
 use crate::read::handlers;
 use crate::requester::{ConnectionId, Requester};
+
+/// The share of a turn in which assigned segments are created.
+const HOLD_ASSIGNED_FOR: Duration = Duration::from_millis(5);
 
 impl LogLoop {
     /// Handles what one line said in this turn.
@@ -123,7 +127,10 @@ impl LogLoop {
                 (segment, Input::Seal { from: number, epoch })
             }
             Message::Adopt { segment, history, vdl, until, peer } => {
-                self.pace.hurry(segment, Instant::now());
+                let needs_gossip = |held: &Held| held.segment.may_serve(until).is_err();
+                if self.segments.get(&segment).is_some_and(needs_gossip) {
+                    self.pace.hurry(segment, Instant::now());
+                }
                 (segment, Input::Adopt { from: number, history, vdl, until, peer })
             }
             Message::AskReport { segment } => {
@@ -134,8 +141,10 @@ impl LogLoop {
                 (segment, Input::AskTail { from: number, epoch, history, after })
             }
             Message::Pull { segment, history, after, bytes_max } => {
-                if self.segments.get(&segment).is_some_and(|held| held.lacks(&history, after)) {
-                    self.pace.wake(segment, Instant::now());
+                let now = Instant::now();
+                let is_behind = |held: &Held| !held.is_fed(now) && held.lacks(&history, after);
+                if self.segments.get(&segment).is_some_and(is_behind) {
+                    self.pace.wake(segment, now);
                 }
                 (segment, Input::Pull { from: number, history, after, bytes_max })
             }
@@ -162,8 +171,12 @@ impl LogLoop {
         self.shared.metrics.batch_bytes.inc_by(bytes as u64);
         if let Some(held) = self.segments.get_mut(&header.segment) {
             let now = Instant::now();
-            if !held.is_fed(now) {
-                self.pace.wake(header.segment, now);
+            if header.last > header.base {
+                match held.is_full {
+                    true => self.pace.note_written(header.segment, bytes, now),
+                    false => self.pace.wake(header.segment, now),
+                }
+                self.shared.heat.note(header.segment, bytes);
             }
             if held.note_sent(header) {
                 self.shared.store.note_commit();
@@ -191,17 +204,24 @@ impl LogLoop {
         self.answer(to, &Message::Refused(refusal));
     }
 
-    /// The control plane's list: what is missing is created; members and addresses are learnt.
+    /// Segments from the control plane: their members' addresses are learnt, and they wait for [`LogLoop::hold_assigned`].
     pub(crate) fn assigned(&mut self, places: &[SegmentPlace]) {
         self.peers.learn_places(places);
-        let mut met = true;
-        for place in places {
-            if let Err(refusal) = self.hold_as_told(spec_of(place)) {
-                tracing::warn!(%refusal, "cannot create an assigned segment yet; will retry");
-                met = false;
-            }
+        self.to_hold.extend(places.iter().map(spec_of).map(|spec| (spec.segment, spec)));
+    }
+
+    /// Creates some of the missing ones. Each takes a few syncs, and commits wait meanwhile.
+    pub(super) fn hold_assigned(&mut self) {
+        let (begun, mut refused) = (Instant::now(), None);
+        while begun.elapsed() < HOLD_ASSIGNED_FOR
+            && let Some((_, spec)) = self.to_hold.pop_first()
+        {
+            refused = self.hold_as_told(spec).err().or(refused);
         }
-        self.shared.note_assigned(met);
+        if let Some(refusal) = refused {
+            tracing::warn!(%refusal, "cannot create an assigned segment yet; will retry");
+            self.shared.assign_again();
+        }
     }
 
     fn create(&mut self, from: Requester, spec: SegmentSpec) {
@@ -324,6 +344,7 @@ impl LogLoop {
     pub(crate) fn drop_deleted(&mut self, volumes: Vec<VolumeId>) {
         for volume in volumes {
             self.deleted.insert(volume);
+            self.to_hold.retain(|id, _| id.volume != volume);
             self.given_away.forget(|id| id.volume == volume);
             let held = self.segments.keys().copied().filter(|id| id.volume == volume);
             for id in held.collect::<Vec<_>>() {

@@ -14,22 +14,22 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
 use link::{Connection, LinkError};
 use mio::net::TcpListener;
 use protocol::{Input, Output, Segment};
 use segstore::PackedEntry;
-use types::{Epoch, History, Lsn, MembershipEpoch, NodeId, SegmentId, Span, VolumeId};
+use types::{History, MembershipEpoch, NodeId, SegmentId, VolumeId};
 use wire::{Message, PackedBatch, SegmentSpec};
 
 use crate::log::fairness::Turns;
+use crate::log::held::Held;
 use crate::log::pacing::Pacing;
 use crate::log::throttle::Throttle;
 use crate::log::tombstones::GivenAway;
 use crate::log::write_buffer::Unwritten;
-use crate::metrics::SegmentGauges;
 use crate::net::channels::{ChainJob, LOG_LOOP, Mail, Post};
 use crate::net::connections::Lines;
 use crate::net::peers::Peers;
@@ -40,69 +40,6 @@ use crate::repair::segment_copy::{Hydrator, Order};
 use crate::requester::{ConnectionId, Requester};
 use crate::seed::state::Seeding;
 use crate::shared::Shared;
-
-/// A writer that spoke less than this ago will do so again.
-const FED: Duration = Duration::from_secs(1);
-
-/// One segment and what the loop remembers of it.
-pub(crate) struct Held {
-    pub(crate) segment: Segment,
-    pub(crate) spec: SegmentSpec,
-    /// Marks last told to the store.
-    marks: (Span, Lsn, u64),
-    /// How far the newest writer heard here has sent.
-    sent: (Epoch, Lsn),
-    /// The newest durable point that a writer told.
-    durable: Lsn,
-    /// When a writer last spoke here.
-    fed: Option<Instant>,
-    /// SCL last published.
-    scl: Lsn,
-    gauges: SegmentGauges,
-}
-
-impl Held {
-    /// Notes how far a writer has sent. Whether a commit may wait for that: what is sent again, because this node
-    /// was away, is durable elsewhere.
-    pub(crate) fn note_sent(&mut self, header: &wire::BatchHeader) -> bool {
-        self.sent = self.sent.max((header.epoch, header.last));
-        self.durable = self.durable.max(header.vdl.end);
-        self.fed = Some(Instant::now());
-        header.last > self.durable
-    }
-
-    /// Whether a writer feeds this segment. What a peer is ahead by is then on its way here too, and
-    /// fetching it would only carry it twice.
-    pub(crate) fn is_fed(&self, now: Instant) -> bool {
-        self.fed.is_some_and(|fed| now < fed + FED)
-    }
-
-    /// Whether a peer with this history and SCL has something that this segment has not.
-    pub(crate) fn lacks(&self, history: &History, scl: Lsn) -> bool {
-        let own = self.segment.report();
-        (history.last_epoch(), scl) > (own.history.last_epoch(), own.scl)
-    }
-
-    /// Its SCL and a peer's, if the peer holds a full copy under the same history.
-    pub(crate) fn scls(&self, peer: &wire::SegmentReport) -> Option<(Lsn, Lsn)> {
-        let own = self.segment.report();
-        (peer.full && own.history == peer.history).then_some((own.scl, peer.scl))
-    }
-
-    /// Whether this segment is full and has all of a peer's log.
-    pub(crate) fn is_level_with(&self, peer: &wire::SegmentReport) -> bool {
-        let own = self.segment.report();
-        own.full && own.history == peer.history && own.scl >= peer.scl
-    }
-
-    /// Whether something is known to be missing, or was a moment ago: gossip is urgent.
-    fn is_behind(&mut self, report: &wire::SegmentReport) -> bool {
-        let moved = std::mem::replace(&mut self.scl, report.scl) != report.scl;
-        let (epoch, last) = self.sent;
-        let gap = report.history.last_epoch() == epoch && report.scl < last;
-        gap || (moved && !report.full)
-    }
-}
 
 /// The loop.
 pub(crate) struct LogLoop {
@@ -124,6 +61,8 @@ pub(crate) struct LogLoop {
     pub(super) pulled: Vec<PackedBatch>,
     /// Volumes that were deleted, as far as this life of the process has heard.
     pub(crate) deleted: BTreeSet<VolumeId>,
+    /// Assigned segments that have yet to be looked at.
+    pub(super) to_hold: BTreeMap<SegmentId, SegmentSpec>,
     pub(crate) turns: Turns,
     pub(crate) given_away: GivenAway,
     pub(crate) seeding: Seeding,
@@ -172,6 +111,7 @@ impl LogLoop {
             gossip_lines: BTreeSet::new(),
             pulled: Vec::new(),
             deleted: BTreeSet::new(),
+            to_hold: BTreeMap::new(),
             turns: Turns::default(),
             given_away: GivenAway::default(),
             seeding,
@@ -199,17 +139,7 @@ impl LogLoop {
         let id = segment.id();
         self.peers.learn(&spec);
         self.pace.hurry(id, Instant::now());
-        let held = Held {
-            segment,
-            spec,
-            marks: (Span::ZERO, Lsn::ZERO, 0),
-            sent: (Epoch(0), Lsn::ZERO),
-            durable: Lsn::ZERO,
-            fed: None,
-            scl: Lsn::ZERO,
-            gauges: self.shared.metrics.of_segment(id),
-        };
-        self.segments.insert(id, held);
+        self.segments.insert(id, Held::new(spec, segment, self.shared.metrics.of_segment(id)));
         self.touched.insert(id);
     }
 
@@ -234,6 +164,7 @@ impl LogLoop {
     fn turn(&mut self) -> anyhow::Result<bool> {
         let look = self.throttle.due();
         let due = self.pace.next().into_iter().chain(self.unwritten.again()).chain(look).min();
+        let due = if self.to_hold.is_empty() { due } else { Some(Instant::now()) };
         self.shared.writers.listen(self.has_time_for_writers());
         let woken = self.lines.wait(due).context("cannot wait for events")?;
         self.shared.writers.listen(false);
@@ -244,6 +175,7 @@ impl LogLoop {
         if woken.mail && !self.read_mail() {
             return Ok(false);
         }
+        self.hold_assigned();
         let batches = self.receive();
         self.tick(begin);
         if self.throttle.look(&self.shared, begin) {
@@ -339,9 +271,9 @@ impl LogLoop {
 
     fn tick(&mut self, now: Instant) {
         self.seeding.expire(now, self.throttle.stops_writers() && !self.throttle.stops_peers());
-        self.shared
-            .store
-            .keep_log_for_peers(self.lagging.any(now) || self.shared.followers.need_more_log(now));
+        let are_behind = self.lagging.any(now) || self.peers.is_any_away(now);
+        let are_followed = self.shared.followers.need_more_log(now);
+        self.shared.store.keep_log_for_peers(are_behind || are_followed);
         for segment in self.pace.due(now) {
             // What gossip would bring now could only wait, too.
             if !self.unwritten.is_waiting() {

@@ -68,8 +68,12 @@ impl LogLoop {
                 let held = self.segments.get(&segment);
                 let scls = held.and_then(|held| held.scls(&report));
                 let lags = scls.is_some_and(|scls| self.lagging.note((segment, peer), scls, now));
-                match held.filter(|held| !held.is_fed(now) && !lags) {
+                match held.filter(|_| !lags) {
+                    Some(held) if held.is_fed(now) => {}
                     Some(_) if !batches.is_empty() => self.pace.hurry(segment, now),
+                    Some(held) if held.is_settled_like(&report) => {
+                        self.pace.note_equal(segment, peer, now)
+                    }
                     Some(held) if held.is_level_with(&report) => self.pace.note_quiet(segment, now),
                     _ => self.pace.wake(segment, now),
                 }

@@ -8,6 +8,7 @@ mod dispatch;
 pub(crate) mod event_loop;
 mod fairness;
 mod gossip;
+mod held;
 mod pacing;
 mod seeding;
 mod throttle;

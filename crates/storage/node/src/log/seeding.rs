@@ -88,7 +88,7 @@ impl LogLoop {
         let (id, me) = (spec.segment, self.shared.host.welcome.node);
         self.seeding.segments.remove(&id);
         // Its members may have changed meanwhile, or it may not have been created at all.
-        self.shared.note_assigned(false);
+        self.shared.assign_again();
         let answer =
             outcome.as_ref().map_or_else(|why| Message::Refused(why.clone()), |_| Message::Done);
         if self.deleted.contains(&id.volume) || self.given_away.is_over(id, spec.since(me)) {

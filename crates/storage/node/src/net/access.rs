@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tls::Role::{Instance, Node, Operator};
 use tls::{Identity, Role, audit};
-use types::{SegmentId, VolumeId};
+use types::{GroupId, SegmentId, VolumeId};
 use wire::{Extension, Message, Refusal};
 
 use crate::shared::Shared;
@@ -33,6 +33,9 @@ fn allowed(message: &Message) -> (&'static [Role], Option<SegmentId>) {
         }
         Message::Chunk(bytes) => match Extension::decode(bytes.clone()) {
             Ok(Extension::ReadPacked { segment, .. }) => (&[Instance, Node], Some(segment)),
+            Ok(Extension::AskChanges { volume, .. }) => {
+                (&[Instance, Node, Operator], Some(SegmentId { volume, group: GroupId(0) }))
+            }
             // The other requests are those of archivers.
             _ => (&[Node], None),
         },

@@ -20,6 +20,8 @@ use crate::requester::ConnectionId;
 const LEAVE_ALONE: Duration = Duration::from_millis(500);
 /// A peer that has not answered for so long is hung up on.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A peer counts as away for so long after the last failure, so that it has time to catch up.
+const AWAY_FOR: Duration = Duration::from_secs(60);
 /// Questions in flight to one peer.
 const ASKED_MAX: usize = 256;
 
@@ -44,6 +46,7 @@ pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     asked: BTreeMap<u64, Asked>,
     request: u64,
+    last_failure: Option<Instant>,
 }
 
 impl Peers {
@@ -110,6 +113,7 @@ impl Peers {
                 Err(error) => {
                     tracing::debug!(peer = %node, %error, "cannot connect to peer");
                     peer.again = Some(now + LEAVE_ALONE);
+                    self.last_failure = Some(now);
                     return false;
                 }
             },
@@ -146,6 +150,7 @@ impl Peers {
     /// A line ended. If it was a peer's: the peer, and the segments whose questions are lost.
     pub(crate) fn ended(&mut self, line: ConnectionId) -> Option<(NodeId, Vec<SegmentId>)> {
         let node = self.of_line(line)?;
+        self.last_failure = Some(Instant::now());
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.line = None;
             peer.asked = 0;
@@ -156,6 +161,11 @@ impl Peers {
         }
         let lost = self.asked.extract_if(.., |_, asked| asked.peer == node);
         Some((node, lost.map(|(_, asked)| asked.segment).collect()))
+    }
+
+    /// Whether a peer could not be asked lately (rule N23).
+    pub(crate) fn is_any_away(&self, now: Instant) -> bool {
+        self.last_failure.is_some_and(|at| now < at + AWAY_FOR)
     }
 
     /// Lines of peers that have not answered for too long, to be hung up.

@@ -42,7 +42,7 @@ pub(crate) fn answer_or_queue(
             && shared.may_read(*segment, *complete_to).is_ok()
             && let Some(page) = shared.store.read_page_from_memory(*segment, key, *read_point)
         {
-            count_read(shared, keys, begun);
+            count_read(shared, *segment, keys, begun);
             return Some(Message::Pages(vec![page]));
         }
         message = shared.disk_reads.push(from, message)?;

@@ -14,6 +14,7 @@ use wire::{Extension, Message, PackedPage, PageAnswer, Refusal};
 use crate::net::channels::ChainJob;
 use crate::requester::ConnectionId;
 use crate::shared::Shared;
+use crate::shared::heat::PAGE_BYTES;
 
 /// Bytes of pages in one answer; what is beyond fails and is asked for again.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
@@ -87,6 +88,9 @@ pub(crate) fn answer(
             Ok(Extension::ReadPacked { segment, read_point, complete_to, keys }) => {
                 read_packed(shared, segment, read_point, complete_to, &keys)
             }
+            Ok(Extension::AskChanges { volume, run, revision }) => {
+                Ok(shared.changes(volume, run, revision).into())
+            }
             Ok(request) => super::archivers::answer(shared, request),
             Err(error) => Err(Refusal::Malformed(error.to_string())),
         },
@@ -127,7 +131,7 @@ fn read_packed(
     let changed = keys.iter().zip(&places).filter(|(_, place)| place.is_none());
     let changed: Vec<PageKey> = changed.map(|(key, _)| *key).collect();
     let mut built = build_pages(shared, segment, read_point, &changed).into_iter();
-    count_read(shared, keys, begin);
+    count_read(shared, segment, keys, begin);
     let page = |place: Option<Range<u32>>| match place {
         Some(Range { start, end }) => Some(PackedPage::InBlocks { first: start, end }),
         None => built.next().map(PackedPage::Built),
@@ -146,12 +150,13 @@ fn read_pages(
     let begin = Instant::now();
     shared.may_read(segment, complete_to)?;
     let pages = build_pages(shared, segment, read_point, keys);
-    count_read(shared, keys, begin);
+    count_read(shared, segment, keys, begin);
     Ok(pages)
 }
 
 /// Counts a request for pages that has been answered.
-pub(super) fn count_read(shared: &Shared, keys: &[PageKey], begin: Instant) {
+pub(super) fn count_read(shared: &Shared, segment: SegmentId, keys: &[PageKey], begin: Instant) {
+    shared.heat.note(segment, keys.len() * PAGE_BYTES);
     shared.metrics.pages.inc_by(keys.len() as u64);
     shared.metrics.read_seconds.observe(begin.elapsed().as_secs_f64());
 }

@@ -44,6 +44,12 @@ impl Desk {
         progress
     }
 
+    /// Whether a check was asked for and is not done.
+    pub(crate) fn is_checking(&self) -> bool {
+        let progress = &self.lock().progress;
+        progress.id > 0 && !progress.done
+    }
+
     /// Tells what is damaged now.
     pub(crate) fn tell_damage(&self, damage: &Damage) {
         let mut told = self.lock();

@@ -41,10 +41,18 @@ pub(crate) fn run(
     let mut pass = Pass::begin(shared, interval);
     let mut medic = Medic::default();
     let mut check = Check::default();
+    let mut looked: Option<Instant> = None;
     while !shared.stopping() {
-        pass.step(shared)?;
+        let has_read = pass.step(shared)?;
         let more = check.step(shared, desk)?;
-        desk.tell_damage(medic.look(shared, post)?);
+        let may_find = shared.take_damage_met()
+            || has_read
+            || desk.is_checking()
+            || medic.known != Damage::default();
+        if may_find || looked.is_none_or(|at| at.elapsed() >= shared.survey_interval()) {
+            looked = Some(Instant::now());
+            desk.tell_damage(medic.look(shared, post)?);
+        }
         unbuildable.look(shared);
         if !more {
             thread::park_timeout(pass.pause());
@@ -65,15 +73,15 @@ impl Pass {
         Pass { scrub: Some(shared.store.begin_scrub(None)), began: Instant::now(), interval }
     }
 
-    /// Checks a step's worth when that is due.
-    fn step(&mut self, shared: &Shared) -> anyhow::Result<()> {
+    /// Checks a step's worth when that is due, and returns whether it was.
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<bool> {
         if self.scrub.is_none() && self.began.elapsed() >= self.interval {
             *self = Pass::begin(shared, self.interval);
         }
         if self.due().is_some_and(|left| !left.is_zero()) {
-            return Ok(());
+            return Ok(false);
         }
-        let Some(scrub) = &mut self.scrub else { return Ok(()) };
+        let Some(scrub) = &mut self.scrub else { return Ok(false) };
         let before = scrub.bytes_checked;
         let more = match shared.store.scrub(scrub, STEP_BYTES) {
             Err(error) if shared.store.poisoned().is_none() => {
@@ -87,7 +95,7 @@ impl Pass {
             shared.metrics.scrubs.inc();
             self.scrub = None;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Time until the next step, which is taken at the end of its share of the interval: a node that has just

@@ -41,6 +41,18 @@ pub(crate) const COPIES_MAX: usize = 4;
 /// and written. More would keep the peer's readers from others for longer.
 const ASKED_MAX: usize = 2;
 
+/// Ordinary while a volume is being opened.
+#[derive(Debug)]
+struct NewerHistory;
+
+impl std::fmt::Display for NewerHistory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the peer has a newer epoch history; waiting for gossip to catch up")
+    }
+}
+
+impl std::error::Error for NewerHistory {}
+
 /// A segment to copy.
 pub(crate) struct Order {
     pub(crate) segment: SegmentId,
@@ -121,7 +133,12 @@ pub(crate) fn run(shared: &Arc<Shared>, post: &Post, orders: &Orders) {
                 Some((report, flushed))
             }
             Err(error) => {
-                tracing::warn!(%segment, address, error = format!("{error:#}"), "segment copy failed; will retry");
+                match error.is::<NewerHistory>() {
+                    true => tracing::debug!(%segment, address, %error, "segment copy waits"),
+                    false => {
+                        tracing::warn!(%segment, address, error = format!("{error:#}"), "segment copy failed; will retry")
+                    }
+                }
                 let begin = Instant::now();
                 let full = error.downcast_ref::<StoreError>().is_some_and(StoreError::is_full);
                 while full && begin.elapsed() < REST_WHEN_FULL && !shared.stopping() {
@@ -188,7 +205,7 @@ fn manifest(
         bail!("{address} sent the manifest of segment {named}");
     }
     if report.history.last_epoch() > history.last_epoch() {
-        bail!("{address} has a newer epoch history; waiting for gossip to catch up");
+        return Err(NewerHistory.into());
     }
     Ok((report, manifest))
 }

@@ -2,21 +2,25 @@
 
 mod disk_reads;
 mod followers;
+pub(crate) mod heat;
 mod images;
 pub(crate) mod key_status;
 mod scan_holds;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::thread::Thread;
+use std::time::Duration;
 
 use link::{Host, Party};
+use protocol::changes::Journal;
 use registry::{SegmentCopy, SegmentUse};
 use segstore::{ClonePoint, Store, Usage};
-use types::{Lsn, SegmentId};
-use wire::{Refusal, SegmentReport};
+use types::{Lsn, SegmentId, VolumeId};
+use wire::{Extension, Refusal, SegmentReport};
 
 use self::disk_reads::DiskReads;
 use self::followers::Followers;
@@ -26,6 +30,9 @@ use self::scan_holds::ScanHolds;
 use self::writers::Writers;
 use crate::metadata::{self, Metadata};
 use crate::metrics::NodeMetrics;
+
+/// Segments that a periodic survey looks at in a second, on average.
+const SURVEYED_PER_SECOND: usize = 500;
 
 type Accounts = BTreeMap<SegmentId, Arc<Mutex<SegmentReport>>>;
 
@@ -42,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: NodeMetrics,
     pub(crate) writers: Writers,
     pub(crate) followers: Followers,
+    pub(crate) heat: heat::Heat,
     pub(crate) images: Images,
     pub(crate) disk_reads: DiskReads,
     pub(crate) scan_holds: ScanHolds,
@@ -49,6 +57,11 @@ pub(crate) struct Shared {
     /// For the next heartbeat.
     pub(crate) unbuildable: Mutex<Vec<registry::UnbuildablePages>>,
     accounts: RwLock<Accounts>,
+    /// When each account last changed. It is written after the account, and read before it.
+    journal: Mutex<Journal>,
+    /// Counts the changes of [`Shared::copies`], and of which segments are on the disk.
+    copies_revision: AtomicU64,
+    has_met_damage: AtomicBool,
     /// Segments that nobody speaks for any more and that the background thread has not dropped yet.
     dropping: Mutex<BTreeSet<SegmentId>>,
     /// Whether the last list of assigned segments is to be told again.
@@ -77,12 +90,16 @@ impl Shared {
             metrics,
             writers: Writers::default(),
             followers: Followers::default(),
+            heat: heat::Heat::default(),
             images: Images::new(),
             disk_reads: DiskReads::default(),
             scan_holds: ScanHolds::default(),
             saver: OnceLock::new(),
             unbuildable: Mutex::default(),
             accounts,
+            journal: Mutex::new(Journal::new(RandomState::new().hash_one(()))),
+            copies_revision: AtomicU64::new(0),
+            has_met_damage: AtomicBool::new(false),
             dropping,
             assign_again,
             scrubber,
@@ -112,17 +129,37 @@ impl Shared {
 
     /// A read met damage, which its file remembers: it is mended at once.
     pub(crate) fn damage_met(&self) {
+        self.has_met_damage.store(true, Ordering::Release);
         self.scrubber.get().inspect(|thread| thread.unpark());
     }
 
-    /// Remembers whether every assigned segment is held now: a full disk may have prevented it.
-    pub(crate) fn note_assigned(&self, met: bool) {
-        self.assign_again.store(!met, Ordering::Release);
+    /// Whether a read has met damage since this was last called.
+    pub(crate) fn take_damage_met(&self) -> bool {
+        self.has_met_damage.swap(false, Ordering::AcqRel)
+    }
+
+    /// How long to wait between looks at every segment, so that they take the same share of time on any node.
+    pub(crate) fn survey_interval(&self) -> Duration {
+        let segments = self.accounts.read().unwrap_or_else(PoisonError::into_inner).len();
+        Duration::from_secs((segments / SURVEYED_PER_SECOND) as u64)
+    }
+
+    pub(crate) fn copies_revision(&self) -> u64 {
+        self.copies_revision.load(Ordering::Acquire)
+    }
+
+    fn note_copies_changed(&self) {
+        self.copies_revision.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// An assigned segment could not be created, perhaps for a full disk.
+    pub(crate) fn assign_again(&self) {
+        self.assign_again.store(true, Ordering::Release);
     }
 
     /// Whether to tell the log loop again what is assigned.
-    pub(crate) fn is_to_be_assigned_again(&self) -> bool {
-        self.assign_again.load(Ordering::Acquire)
+    pub(crate) fn take_assign_again(&self) -> bool {
+        self.assign_again.swap(false, Ordering::AcqRel)
     }
 
     /// Makes known what a segment holds. Called by the log loop before any acknowledgement of it
@@ -131,16 +168,35 @@ impl Shared {
         // Whole values are replaced, so a panic elsewhere leaves nothing half-written.
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(account) = accounts.get(&segment) {
-            *env::lock(account) = report;
-            return;
+            let mut account = env::lock(account);
+            if *account == report {
+                return;
+            }
+            let copy = |report| metadata::copy_of(segment, report, None);
+            let is_same_copy = copy(&account) == copy(&report);
+            *account = report;
+            if !is_same_copy {
+                self.note_copies_changed();
+            }
+        } else {
+            drop(accounts);
+            let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+            accounts.insert(segment, Arc::new(Mutex::new(report)));
+            self.note_copies_changed();
         }
-        drop(accounts);
-        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
-        accounts.insert(segment, Arc::new(Mutex::new(report)));
+        env::lock(&self.journal).note(segment, true);
     }
 
     pub(crate) fn withdraw(&self, segment: SegmentId) {
         self.accounts.write().unwrap_or_else(PoisonError::into_inner).remove(&segment);
+        self.note_copies_changed();
+        env::lock(&self.journal).note(segment, false);
+    }
+
+    /// The reports of a volume's segments that have changed since an earlier answer.
+    pub(crate) fn changes(&self, volume: VolumeId, run: u64, revision: u64) -> Extension {
+        let changed = env::lock(&self.journal).since(volume, run, revision);
+        changed.answer(|group| self.report(SegmentId { volume, group }))
     }
 
     /// Has the background thread free what a segment takes. The log loop has let go of it.
@@ -161,6 +217,7 @@ impl Shared {
     /// It has left the disk.
     pub(crate) fn dropped(&self, segment: SegmentId) {
         self.dropping().remove(&segment);
+        self.note_copies_changed();
     }
 
     /// Whether what was held of a segment is still on the disk: it cannot be held anew yet.
@@ -193,12 +250,12 @@ impl Shared {
         accounts.iter().map(copy).collect()
     }
 
-    /// The segments whose durable point is above their low-water mark, with that point.
+    /// The segments that have durable parts above their low-water mark, with their durable point.
     pub(crate) fn above_low_water(&self) -> Vec<(SegmentId, Lsn)> {
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         let above = |(id, account): (&SegmentId, &Arc<Mutex<SegmentReport>>)| {
             let report = env::lock(account);
-            (report.vdl.end > report.low_water).then_some((*id, report.vdl.end))
+            (report.vdl.end.min(report.scl) > report.low_water).then_some((*id, report.vdl.end))
         };
         accounts.iter().filter_map(above).collect()
     }
@@ -207,7 +264,11 @@ impl Shared {
         self.look(segment, SegmentReport::clone)
     }
 
-    fn look<T>(&self, segment: SegmentId, look: impl FnOnce(&SegmentReport) -> T) -> Option<T> {
+    pub(crate) fn look<T>(
+        &self,
+        segment: SegmentId,
+        look: impl FnOnce(&SegmentReport) -> T,
+    ) -> Option<T> {
         let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
         let account = accounts.get(&segment)?;
         let report = env::lock(account);

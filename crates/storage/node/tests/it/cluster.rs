@@ -204,11 +204,9 @@ fn a_wiped_node_is_rebuilt_and_serves_once_the_writer_speaks_to_it() {
 const STEP: u64 = 50;
 const LAST: u64 = 40 * STEP - 1;
 
-/// A cluster whose logs have been recycled, so that only files tell of the beginning.
-fn with_files() -> Cluster {
-    let cluster = Cluster::start_with(small());
-    cluster.open(&all(), &first_epoch(), Span::ZERO, Lsn::ZERO);
-    for name in all() {
+/// Sends 2 MB to these nodes, and tells them that it is durable.
+fn fill(cluster: &Cluster, names: &[&str]) {
+    for name in names {
         let mut client = cluster.connect(name);
         for from in (0..=LAST).step_by(STEP as usize) {
             let vdl = if from == 0 { Span::ZERO } else { record(from - 1).meta.span };
@@ -216,9 +214,16 @@ fn with_files() -> Cluster {
             client.call(&append).expect("acknowledged");
         }
     }
-    for name in all() {
+    for name in names {
         cluster.connect(name).call(&announcement()).expect("acknowledged");
     }
+}
+
+/// A cluster whose logs have been recycled, so that only files tell of the beginning.
+fn with_files() -> Cluster {
+    let cluster = Cluster::start_with(small());
+    cluster.open(&all(), &first_epoch(), Span::ZERO, Lsn::ZERO);
+    fill(&cluster, &all());
     // Wait until the beginning of the chain has left the logs.
     let history = first_epoch();
     let pull = Message::Pull { segment: SEGMENT, history, after: Lsn::ZERO, bytes_max: 1 << 20 };
@@ -259,6 +264,28 @@ fn a_wiped_node_copies_files_where_the_log_is_gone() {
         assert_eq!(rebuilt, read(&cluster, "a1", block, end(LAST)));
         assert!(rebuilt.is_ok_and(|page| page.len() > 400_000));
     }
+}
+
+#[test]
+fn peers_keep_more_log_for_a_node_that_is_away() {
+    let mut cluster =
+        Cluster::start_with(segstore::Options { log_retain_bytes: 512 << 10, ..small() });
+    cluster.open(&all(), &first_epoch(), Span::ZERO, Lsn::ZERO);
+    let others = &all()[..5];
+    // Each of them has a connection to c2, and sees it end.
+    let wait_for_all = |cluster: &Cluster, name: &str, least: u64| {
+        let has_it = |node: &&str| metric(cluster, node, name) >= least;
+        wait_for(name, || others.iter().all(has_it).then_some(()));
+    };
+    wait_for_all(&cluster, "node_gossip_pulls_total", 5);
+    cluster.stop_node("c2");
+    fill(&cluster, others);
+    wait_for_all(&cluster, "node_page_files", 1);
+    cluster.start_node("c2");
+    wait_for("it has caught up", || {
+        cluster.report("c2").ok().filter(|report| report.scl == end(LAST))
+    });
+    assert_eq!(metric(&cluster, "c2", "node_hydrations_total"), 0);
 }
 
 /// The page files of a node's segment.

@@ -8,6 +8,7 @@
 //!
 //! Connections belong to one attempt: no answer to an earlier one can be taken for an answer to this.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -20,7 +21,7 @@ use wire::Message;
 use crate::connections::{LinkEvent, Links};
 use crate::membership::members;
 
-/// Unanswered questions are asked again after this long.
+/// Between two ticks of the protocol.
 const TICK: Duration = Duration::from_millis(250);
 /// How often a wait is explained.
 const EXPLAIN: Duration = Duration::from_secs(2);
@@ -126,10 +127,11 @@ fn attempt(
 ) -> anyhow::Result<Attempt> {
     let mut events = Vec::new();
     let (mut ticked, mut told) = (Instant::now(), Instant::now());
-    let (mut awaited, mut moved) = (String::new(), Instant::now());
+    let (mut progress, mut moved) = (0, Instant::now());
     loop {
+        let mut unreachable = BTreeSet::new();
         while let Some(Command::Send { node, message }) = recovery.poll() {
-            if !links.send(node, group_of(&message), &message) {
+            if !links.send(node, group_of(&message), &message) && unreachable.insert(node) {
                 recovery.handle(Event::Unreachable { node });
             }
         }
@@ -156,9 +158,9 @@ fn attempt(
         }
         ticked = Instant::now();
         recovery.handle(Event::Tick);
-        let waits_for = recovery.waiting_for();
-        if waits_for != awaited {
-            (awaited, moved) = (waits_for, Instant::now());
+        let awaited = recovery.waiting_for();
+        if recovery.progress() > progress {
+            (progress, moved) = (recovery.progress(), Instant::now());
         }
         let patience = if recovery.is_sealing() { PATIENCE_FOR_NODES } else { patience };
         if told.elapsed() >= EXPLAIN {

@@ -1,5 +1,5 @@
 //! Reading: [`pages`] by key (`packed` for scans, `pipeline` for many single ones), a [`scan`] of a key range, and records of the [`log`], recent or [`held`]. A reader that is not the
-//! writer learns which members to ask from their `reports`, which [`completeness`] collects and caches.
+//! writer learns which members to ask from their `reports`, which [`completeness`] collects and caches, and which groups are `idle`.
 
 mod clients;
 pub mod completeness;
@@ -7,6 +7,8 @@ pub mod completeness;
 mod fixtures;
 mod hedging;
 pub mod held;
+#[doc(hidden)]
+pub mod idle;
 mod late_nodes;
 pub mod log;
 mod packed;

@@ -4,12 +4,14 @@
 //! answer, adopts nodes that come back, and keeps the shared view up to date. It is used by the
 //! hot loop and by the import, and knows neither PostgreSQL nor its board.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::{GroupSetup, Held, Opened, Writer, WriterState};
 use registry::{Filled, GroupInfo};
-use types::{Epoch, GroupId, Lsn, Members, MembershipEpoch, NodeId, Span};
+use smallvec::SmallVec;
+use types::{Epoch, GroupId, History, Lsn, Members, MembershipEpoch, NodeId, Span};
 use wire::{BatchHeader, Message, Refusal};
 
 use crate::connections::{LinkEvent, Links};
@@ -29,6 +31,8 @@ const ANNOUNCE_TAILED_AFTER: Duration = Duration::from_millis(5);
 const IDLE: Duration = JUDGE_EVERY;
 /// Between two attempts to make a member follow this epoch.
 const ADOPT_EVERY: Duration = Duration::from_millis(200);
+/// The same after a member has said that it lacks only the history, as those of a new group do.
+const ADOPT_NEW_AFTER: Duration = Duration::from_millis(10);
 /// Bytes that may wait for a node's socket: beyond, it gets nothing more until it has taken some (D28).
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// Between two looks at how quickly the nodes acknowledge.
@@ -36,6 +40,8 @@ const JUDGE_EVERY: Duration = Duration::from_millis(250);
 /// A node that said nothing for so long is asked, whether or not anything is written; a suspect one
 /// at every look.
 const ASK_AFTER: Duration = Duration::from_millis(250);
+/// While nodes answer every question, none was last heard longer ago than this.
+const HEARD_WITHIN: Duration = Duration::from_millis(600);
 /// While no write quorum answers, a connection that has been silent for so long is closed (rule D332).
 const SILENT_MAX: Duration = Duration::from_secs(10);
 /// Between two steps of the low-water mark.
@@ -78,21 +84,19 @@ impl Owner for VolumeState {
 pub struct VolumeLog {
     links: Links,
     writer: Writer,
-    opened: Opened,
+    history: History,
     owner: Arc<dyn Owner>,
     metrics: LogMetrics,
-    groups: Vec<GroupId>,
-    /// Some place is being handed over.
-    joint: bool,
+    groups: usize,
     /// The nodes, and the bytes that each was sent.
-    nodes: Vec<(NodeId, u64)>,
+    nodes: BTreeMap<NodeId, u64>,
     events: Vec<LinkEvent>,
+    /// The durable point that was last sent to some group, and the one that was last announced to all that need it.
     announced: Lsn,
+    announced_to_all: Lsn,
     last_sent: Instant,
     low_water: LowWater,
     mark_at: Instant,
-    /// The mark has passed more of some group since the last report.
-    has_settled: bool,
     report_at: Instant,
     adopt_at: Instant,
     suspicion: Suspicion,
@@ -123,7 +127,7 @@ impl VolumeLog {
         let writer = Writer::new(
             owner.state().volume(),
             owner.state().epoch(),
-            opened.tails.clone(),
+            opened.tails,
             opened.vdl,
             opened.watermark,
         );
@@ -131,17 +135,16 @@ impl VolumeLog {
             links,
             writer,
             low_water: LowWater::new(opened.low_water, Instant::now()),
-            opened,
+            history: opened.history,
             owner,
             metrics: metrics.into(),
-            groups: Vec::new(),
-            joint: false,
-            nodes: Vec::new(),
+            groups: groups.len(),
+            nodes: BTreeMap::new(),
             events: Vec::new(),
             announced: Lsn::ZERO,
+            announced_to_all: Lsn::ZERO,
             last_sent: Instant::now(),
             mark_at: Instant::now(),
-            has_settled: false,
             report_at: Instant::now(),
             adopt_at: Instant::now(),
             suspicion: Suspicion::default(),
@@ -151,10 +154,8 @@ impl VolumeLog {
             silence: Silence::default(),
             judge_at: Instant::now(),
         };
-        log.groups = groups.iter().map(|info| GroupId(info.id)).collect();
-        log.joint = groups.iter().any(|info| !info.joining.is_empty());
         log.nodes = log.links.nodes().map(|node| (node, 0)).collect();
-        for (node, _) in &log.nodes {
+        for node in log.nodes.keys() {
             if log.links.is_up(*node) {
                 log.writer.link_up(*node);
             } else {
@@ -201,7 +202,9 @@ impl VolumeLog {
         self.writer.flush();
         let mut sent = false;
         let now = Instant::now();
-        for (node, bytes) in &mut self.nodes {
+        let receivers: SmallVec<[NodeId; 8]> = self.writer.receivers().collect();
+        for node in &receivers {
+            let bytes = self.nodes.entry(*node).or_default();
             while self.links.queued_bytes(*node) < QUEUED_BYTES_MAX
                 && let Some(batch) = self.writer.poll_send_packed(*node)
             {
@@ -243,6 +246,9 @@ impl VolumeLog {
     /// # Errors
     /// When a newer epoch exists.
     pub fn turn(&mut self, timeout: Duration) -> Result<bool, LogError> {
+        let to_adopt = self.adopt_at.saturating_duration_since(Instant::now());
+        let timeout =
+            if self.writer.to_adopt().next().is_some() { timeout.min(to_adopt) } else { timeout };
         let timeout = if self.events.is_empty() { timeout } else { Duration::ZERO };
         self.links.turn(timeout, &mut self.events)?;
         let (mut rang, mut acknowledged, mut changed) = (false, false, false);
@@ -259,7 +265,11 @@ impl VolumeLog {
                     changed = true;
                 }
                 LinkEvent::Message { node, tag, asked, message } => {
-                    if matches!(message, Message::Ack { .. }) {
+                    let is_ours =
+                        |report: &wire::SegmentReport| report.sealed == self.writer.epoch();
+                    if matches!(&message, Message::Ack { .. })
+                        || matches!(&message, Message::Report { report, .. } if is_ours(report))
+                    {
                         self.witnesses.heard(node, asked);
                         acknowledged = true;
                     }
@@ -273,8 +283,7 @@ impl VolumeLog {
             }
         }
         if changed {
-            let is_up = |(node, _): &(NodeId, u64)| self.links.is_up(*node);
-            self.owner.state().set_alone(!self.nodes.iter().any(is_up));
+            self.owner.state().set_alone(!self.nodes.keys().any(|node| self.links.is_up(*node)));
         }
         if self.adopt_at <= Instant::now() {
             self.adopt();
@@ -288,8 +297,7 @@ impl VolumeLog {
         // A gap that gossip fills is acknowledged only when the writer speaks: with two members away
         // a commit would wait for the next one's batch.
         if self.writer.lead_bytes() > 0 && self.last_sent.elapsed() >= ANNOUNCE_AFTER {
-            self.writer.announce();
-            self.send();
+            self.announce();
         }
         let now = Instant::now();
         if self.mark_at <= now {
@@ -306,7 +314,7 @@ impl VolumeLog {
     pub fn idle(&mut self) -> Duration {
         let vdl = self.writer.vdl().end;
         let now = Instant::now();
-        if vdl <= self.announced {
+        if vdl <= self.announced_to_all {
             return if self.writer.lead_bytes() > 0 { ANNOUNCE_AFTER } else { IDLE };
         }
         let quiet = now.duration_since(self.last_sent);
@@ -315,15 +323,19 @@ impl VolumeLog {
         if quiet < after {
             return after - quiet;
         }
-        self.writer.announce();
-        self.send();
+        self.announce();
         IDLE
+    }
+
+    fn announce(&mut self) {
+        self.announced_to_all = self.writer.vdl().end;
+        self.writer.announce_durable();
+        self.send();
     }
 
     /// Tells the nodes the final durable point, so that readers such as backup need not wait for the next writer.
     pub fn announce_before_closing(&mut self) {
-        self.writer.announce();
-        self.send();
+        self.announce();
     }
 
     /// Moves the low-water mark as far as the readers allow (rule D320).
@@ -334,7 +346,6 @@ impl VolumeLog {
         let mark = self.low_water.step(now, self.announced, readers);
         self.writer.set_low_water(mark);
         if mark > before && self.writer.announce_low_water() {
-            self.has_settled = true;
             // Only some groups hear this, so it does not replace the announcement to all.
             let told = (self.announced, self.last_sent);
             self.send();
@@ -345,16 +356,13 @@ impl VolumeLog {
     fn report(&mut self, now: Instant) {
         self.report_at = now + REPORT_EVERY;
         // A busy log is never idle, so this is when its quiet groups learn the durable point.
-        if std::mem::take(&mut self.has_settled) || self.writer.has_unannounced_low_water() {
-            self.writer.announce(); // sent with the next batches, or by `judge`
-        }
+        self.writer.announce();
+        self.send();
         self.metrics.vdl.set(self.writer.vdl().end.0.cast_signed());
         self.metrics.low_water.set(self.low_water.mark().0.cast_signed());
         self.metrics.lead_bytes.set(self.writer.lead_bytes().cast_signed());
-        self.owner
-            .state()
-            .set_shipped(self.nodes.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0));
-        self.metrics.groups.set(self.groups.len() as i64);
+        self.owner.state().set_shipped(self.nodes.values().copied().max().unwrap_or(0));
+        self.metrics.groups.set(self.groups as i64);
         self.tell_filled();
     }
 
@@ -362,7 +370,7 @@ impl VolumeLog {
     fn judge(&mut self, now: Instant) {
         self.judge_at = now + JUDGE_EVERY;
         let (writer, nodes) = (&self.writer, &self.nodes);
-        let known = |node| nodes.iter().any(|(of, _)| *of == node) && writer.is_holder(node);
+        let known = |node| nodes.contains_key(&node) && writer.is_holder(node);
         self.suspicion.retain(known, |node, group| writer.is_rebuilt(group, node));
         for (node, suspect) in self.suspicion.judge(now) {
             if suspect {
@@ -373,44 +381,45 @@ impl VolumeLog {
         }
         let suspects = self.suspicion.suspects().collect::<Vec<_>>();
         let quiet = self.suspicion.quiet(now.checked_sub(ASK_AFTER).unwrap_or(now));
-        let quiet: Vec<NodeId> = quiet.collect();
-        let answered = self.answered_in_every_group();
+        let quiet: BTreeSet<NodeId> = quiet.collect();
+        let answered = self.answered_in_every_group(now);
         self.answered = self.answered.max(answered);
         let unanswered = self.silence.lasts(answered);
         self.owner.state().set_unanswered(unanswered);
         if unanswered {
             self.links.close_silent(SILENT_MAX, &mut self.events);
         }
-        for (node, _) in &self.nodes {
+        for node in self.nodes.keys() {
             if unanswered || quiet.contains(node) || suspects.contains(node) {
                 self.writer.ask(*node);
             }
         }
-        let queued = self.nodes.iter().map(|(node, _)| self.links.queued_bytes(*node));
+        let queued = self.nodes.keys().map(|node| self.links.queued_bytes(*node));
         self.metrics.queued_bytes.set(queued.max().unwrap_or(0) as i64);
         self.metrics.suspect_nodes.set(suspects.len() as i64);
         self.owner.state().set_seen(self.suspicion.seen(now));
         self.send();
     }
 
-    /// The last moment at which a write quorum of every group had answered.
-    fn answered_in_every_group(&self) -> Option<Instant> {
-        self.writer.groups().map(|setup| self.witnesses.confirmed(&setup.members)).min().flatten()
+    /// A moment at which a write quorum of every group had answered. The groups are visited only if three nodes are late.
+    fn answered_in_every_group(&self, now: Instant) -> Option<Instant> {
+        let holders = self.nodes.keys().copied().filter(|node| self.writer.is_holder(*node));
+        let by_any = self.witnesses.confirmed_in_any_group(holders);
+        by_any.filter(|at| now < *at + HEARD_WITHIN).or_else(|| {
+            self.writer.groups().map(|setup| self.witnesses.confirmed(&setup.members)).min()?
+        })
     }
 
-    fn confirmed(&self) -> Option<Instant> {
-        let first = self.writer.groups().find(|setup| setup.group == GroupId(0));
-        let first = first.and_then(|setup| self.witnesses.confirmed(&setup.members));
-        confirmed_by_nodes(first, self.answered.or_else(|| self.answered_in_every_group()))
-    }
-
-    /// While places are handed over: asks how far the joining nodes are, and makes known which of them
-    /// are whole.
-    fn tell_filled(&mut self) {
-        if self.joint {
-            self.writer.announce();
-            self.send();
+    fn confirmed(&mut self) -> Option<Instant> {
+        let first = self.witnesses.confirmed(&self.writer.group(GroupId(0))?.members)?;
+        if self.answered.is_none() {
+            self.answered = self.witnesses.confirmed_in_any_group(self.nodes.keys().copied());
         }
+        confirmed_by_nodes(Some(first), self.answered)
+    }
+
+    /// Makes known which joining nodes are whole.
+    fn tell_filled(&mut self) {
         let filled = self.writer.filled().map(|(group, membership, node)| Filled {
             group: group.0,
             membership_epoch: membership.0,
@@ -427,22 +436,14 @@ impl VolumeLog {
     /// The volume has one more group: from now on batches and extents may go there.
     pub fn add_group(&mut self, info: &GroupInfo) {
         let group = GroupId(info.id);
-        if self.groups.contains(&group) {
+        if self.writer.group(group).is_some() {
             return;
         }
         let Some(members) = self.know_members(info) else { return };
         let membership = MembershipEpoch(info.membership_epoch);
-        let setup = GroupSetup { group, membership, members, tail: Lsn::ZERO };
-        self.opened.tails.push(setup.clone());
-        self.writer.add_group(setup);
-        self.groups.push(group);
+        self.writer.add_group(GroupSetup { group, membership, members, tail: Lsn::ZERO });
+        self.groups += 1;
         self.owner.state().positions_mut().groups.insert(group, GroupView::default());
-        for node in members.present() {
-            if self.links.is_up(node) {
-                self.writer.link_up(node);
-            }
-        }
-        self.adopt();
         self.owner.group_added(group);
         tracing::info!(%group, "protection group added");
     }
@@ -455,9 +456,7 @@ impl VolumeLog {
         };
         for member in info.holders() {
             self.links.add(member.node, &member.address);
-            if !self.nodes.iter().any(|(node, _)| *node == member.node) {
-                self.nodes.push((member.node, 0));
-            }
+            self.nodes.entry(member.node).or_default();
         }
         Some(members)
     }
@@ -465,22 +464,17 @@ impl VolumeLog {
     /// Places of a group have been handed over, or are going to be.
     pub fn set_members(&mut self, info: &GroupInfo) {
         let (group, membership) = (GroupId(info.id), MembershipEpoch(info.membership_epoch));
-        let old = |setup: &GroupSetup| setup.group == group && setup.membership < membership;
-        if !self.writer.groups().any(old) {
+        if self.writer.group(group).is_none_or(|setup| setup.membership >= membership) {
             return;
         }
         let Some(members) = self.know_members(info) else { return };
         self.writer.set_members(group, membership, members);
-        let joint =
-            |setup: &GroupSetup| setup.members.places().iter().any(|slot| slot.joining.is_some());
-        self.joint = self.writer.groups().any(joint);
         {
             let mut positions = self.owner.state().positions_mut();
             let view = positions.groups.entry(group).or_default();
             view.members.retain(|(node, _)| members.holders().any(|(_, of)| of.node == *node));
         }
         tracing::info!(%group, %membership, joining = info.joining.len(), "group membership changed");
-        self.adopt();
         self.share();
     }
 
@@ -489,7 +483,7 @@ impl VolumeLog {
         self.adopt_at = Instant::now() + ADOPT_EVERY;
         let wanting: Vec<_> = self.writer.to_adopt().collect();
         for (node, group) in wanting {
-            if let Some(message) = self.writer.adopt_message(group, &self.opened.history) {
+            if let Some(message) = self.writer.adopt_message(group, &self.history) {
                 self.links.send(node, group.0, &message);
             }
         }
@@ -522,6 +516,9 @@ impl VolumeLog {
                 return Err(anyhow::anyhow!("volume {volume} was deleted").into());
             }
             Message::Refused(refusal) => {
+                if matches!(refusal, Refusal::NotAdopted { .. }) {
+                    self.adopt_at = self.adopt_at.min(Instant::now() + ADOPT_NEW_AFTER);
+                }
                 let state = self.writer.on_refused(node, GroupId(tag), &refusal);
                 if let WriterState::Fenced(current) = state {
                     return Err(self.fenced(current));

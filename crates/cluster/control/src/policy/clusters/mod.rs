@@ -30,8 +30,8 @@ use registry::{
     InstanceRole, InstanceState, ParametersReport, RouterActivity,
 };
 
+use crate::health::instances::Heard;
 use crate::health::liveness::DOWN_AFTER;
-use crate::health::usage::Heard;
 use crate::policy::fitness::{Fitness, Unmet};
 use crate::policy::global;
 use crate::store::membership::Membership;

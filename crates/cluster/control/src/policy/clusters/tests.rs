@@ -38,7 +38,7 @@ impl World {
         let (reports, instances) = Default::default();
         let volume = VolumeRecord { writer: None, ..fixtures::volume() };
         let records = Records { hosts, ..Records::default() };
-        let volumes = [(volume.id, volume.clone())].into();
+        let volumes = [volume.clone()].into_iter().collect();
         let state = State { cluster: types::ClusterId(1), volumes, ..State::default() };
         World { state, records, reports, instances, volume, began: now, now }
     }
@@ -293,7 +293,7 @@ fn a_missing_cluster_comes_back_only_from_an_unknown_host_and_with_its_own_volum
 
     // Another volume has the name.
     let other = VolumeRecord { id: types::VolumeId(8), ..fixtures::volume() };
-    world.state.volumes = [(other.id, other)].into();
+    world.state.volumes = [other].into_iter().collect();
     assert_eq!(hosts::recovered(&world.fleet(), &registration), []);
     let check = |world: &World| hosts::check(&world.fleet(), &registration).map_err(|it| it.code);
     assert_eq!(check(&world), Ok(()));

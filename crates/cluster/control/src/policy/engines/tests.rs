@@ -176,7 +176,7 @@ fn a_lost_or_slow_member_waits_for_a_spare_that_can_replay_its_volume() {
 #[test]
 fn a_pending_group_and_a_rescue_wait_for_a_spare_that_can_replay_their_volume() {
     let mut state = state();
-    state.volumes.get_mut(&VOLUME).expect("it exists").pending = Some(group(1));
+    state.volumes.edit(VOLUME, |volume| volume.pending = Some(group(1)));
     let nodes = Nodes { health: &a1_is_lost, found: &|_, _| Found::Well };
     let survivors = ["a2", "b1", "c1"].map(str::to_owned).into();
     let groups = vec![CrippledGroup { group: 0, membership_epoch: 1, survivors }];

@@ -60,7 +60,7 @@ impl World {
             let beat = InstanceHeartbeat { epoch: 1, state: "ready".to_owned(), ..first };
             Instance { beat, away_until: 0, order: None, done_at: None, next_beat: 0 }
         };
-        let volumes = [(VOLUME, volume)].into();
+        let volumes = [volume].into_iter().collect();
         let (random, begun) = (seed * 2 + 1, Instant::now());
         let (now, leaders, opened) = (0, Vec::new(), [(1, "i0".to_owned())].into());
         let state = State { volumes, ..State::default() };

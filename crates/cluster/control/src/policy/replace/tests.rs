@@ -14,7 +14,7 @@ fn state() -> State {
     let nodes =
         ["a1", "a2", "a3", "b1", "b2", "b3", "c1", "c2"].map(|text| (name(text), node(text)));
     let volume = VolumeRecord { writer: None, ..fixtures::volume() };
-    let volumes = [(VOLUME, volume)].into();
+    let volumes = [volume].into_iter().collect();
     State { cluster: ClusterId(1), nodes: nodes.into(), volumes, ..State::default() }
 }
 
@@ -101,8 +101,8 @@ fn a_node_that_is_back_keeps_its_place_and_the_joining_one_forgets_its_copy() {
     assert_eq!(planned(&mut state, &but(Health::Alive, &[])), "3 a1 a2 b1 b2 c1 c2: a3");
     // Until it has, it is not chosen again: its old copy could be taken for a new one.
     assert_eq!(plan(&state, &but(Health::Lost, &["a1"])), []);
-    let [(volume, group, former)] = &forgets(&state)[..] else { panic!("one order") };
-    let change = forgotten(&state, *volume, *group, former);
+    assert_eq!(forgets(&state).len(), 1);
+    let change = forgotten(&state, &forgets(&state));
     take(&mut state, change);
     assert_eq!(planned(&mut state, &but(Health::Lost, &["a1"])), "4 a1|a3 a2 b1 b2 c1 c2: ");
 }
@@ -117,8 +117,7 @@ fn a_zones_only_spare_goes_to_the_place_that_is_lost_before_the_one_that_is_drai
     let lost = but(Health::Lost, &["a2"]);
     assert_eq!(planned(&mut state, &lost), "3 a1 a2 b1 b2 c1 c2: a3");
     assert_eq!(planned(&mut state, &lost), "3 a1 a2 b1 b2 c1 c2: a3", "it has yet to forget");
-    let (volume, _, forgets) = forgets(&state).swap_remove(0);
-    let done = forgotten(&state, volume, 0, &forgets);
+    let done = forgotten(&state, &forgets(&state));
     take(&mut state, done);
     assert_eq!(planned(&mut state, &lost), "4 a1 a2|a3 b1 b2 c1 c2: ");
     let both = but(Health::Lost, &["a1", "a2"]);
@@ -218,6 +217,19 @@ fn a_drained_nodes_segments_move_though_it_is_alive() {
 }
 
 #[test]
+fn a_node_that_a_move_keeps_busy_still_counts_as_a_spare() {
+    let (mut state, alive) = (state(), but(Health::Alive, &[]));
+    let a3 = state.nodes[&name("a3")].clone();
+    state.volumes.edit(VOLUME, |of| begin(&mut of.groups[0], 0, &a3, Some(MoveReason::Spread)));
+    let lose_a2 = |state: &State| set_duty(state, name("a2"), Duty::Lost, &alive);
+    lose_a2(&state).expect("the move yields");
+    let (moved, _) = finish(&state, VOLUME, 5, &filled("a3", 2)).expect("it exists");
+    take(&mut state, moved);
+    assert_eq!(shown(&state), "3 a3 a2 b1 b2 c1 c2: a1");
+    lose_a2(&state).expect("a1 can take it once it has dropped its copy");
+}
+
+#[test]
 fn living_members_hand_their_places_over_one_by_one_and_take_them_back_when_they_are_needed() {
     let mut state = state();
     state.nodes.insert(name("c3"), node("c3"));
@@ -249,12 +261,49 @@ fn who_joins_with_a_full_disk_makes_way_where_another_can_join() {
     assert_eq!(planned(&mut state, &full), "4 a1|a4 a2 b1 b2 c1 c2: a3");
 }
 
+fn set_used(state: &mut State, node: &str, used_bytes: u64) {
+    let load =
+        registry::balance::NodeLoad { capacity_bytes: 1000, used_bytes, ..Default::default() };
+    state.disks.loads.insert(name(node), load);
+}
+
+/// It has no segment, so it refuses no write and does not call itself full.
+#[test]
+fn a_spare_without_free_space_makes_way_for_one_that_has_enough() {
+    let (mut state, lost) = (state(), but(Health::Lost, &["a1"]));
+    set_used(&mut state, "a3", 1000);
+    state.disks.segment_bytes.insert((VOLUME, 0), 200);
+    assert_eq!(planned(&mut state, &lost), "2 a1|a3 a2 b1 b2 c1 c2: ");
+    state.nodes.insert(name("a4"), node("a4"));
+    set_used(&mut state, "a4", 850);
+    assert_eq!(plan(&state, &lost), [], "it would not fit there either");
+    set_used(&mut state, "a4", 100);
+    assert_eq!(planned(&mut state, &lost), "4 a1|a4 a2 b1 b2 c1 c2: a3");
+}
+
+#[test]
+fn a_drain_needs_a_spare_with_room_for_the_segment_and_its_log() {
+    let drain = |free: u64, duty| {
+        let (mut state, capacity_bytes) = (state(), 1 << 40);
+        state.disks.segment_bytes.insert((VOLUME, 0), 1 << 30);
+        let used_bytes = capacity_bytes - free;
+        let load = registry::balance::NodeLoad { capacity_bytes, used_bytes, ..Default::default() };
+        state.disks.loads.insert(name("a3"), load);
+        set_duty(&state, name("a1"), duty, &|_| Health::Alive).map_err(|problem| problem.message)
+    };
+    let enough = (1 << 30) + (64 << 20);
+    assert!(drain(enough, Duty::Draining).is_ok());
+    assert!(drain(enough - 1, Duty::Draining).is_err());
+    let refused = drain(40 << 20, Duty::Draining).expect_err("refused");
+    assert!(refused.contains("too little free space: a3 has 40MB, and at least 1"), "{refused}");
+    assert!(drain(0, Duty::Lost).is_ok(), "a lost node is lost whether or not there is room");
+}
+
 #[test]
 fn the_least_loaded_node_of_the_zone_is_chosen_for_each_group() {
     let mut state = state();
     state.nodes.insert(name("a4"), node("a4"));
-    let volume = state.volumes.get_mut(&VOLUME).expect("there");
-    volume.groups.push(group(1));
+    state.volumes.edit(VOLUME, |volume| volume.groups.push(group(1)));
     let changes = plan(&state, &but(Health::Lost, &["a1"]));
     take(&mut state, changes);
     let joins = |group: &GroupRecord| group.joining[0].member.node.to_string();
@@ -333,16 +382,37 @@ fn a_node_that_is_doubtful_is_given_no_place() {
 #[test]
 fn a_group_whose_nodes_are_lost_before_its_first_use_gets_others_and_joins() {
     let mut state = state();
-    let volume = VolumeRecord { groups: Vec::new(), pending: Some(group(0)), ..fixtures::volume() };
-    state.volumes.insert(VOLUME, volume);
+    let volume = VolumeRecord { groups: [].into(), pending: Some(group(0)), ..fixtures::volume() };
+    state.volumes.put(volume);
     assert_eq!(plan(&state, &but(Health::Silent, &["a1", "b1", "c1"])), []);
     let changes = plan(&state, &but(Health::Lost, &["a1", "b1", "c1"]));
     take(&mut state, changes);
     assert!(views::segments(&state, name("a3"))[0].fresh, "there is nothing to copy");
-    let living = ["a2", "a3", "b2", "b3", "c2"].map(|text| (name(text), node(text).incarnation));
-    let confirmed = groups::confirm(&state, VOLUME, 0, &living).expect("it is there");
+    let living = ["a2", "a3", "b2", "b3", "c2"]
+        .map(|text| ((VOLUME, 0), name(text), node(text).incarnation));
+    let confirmed = groups::confirm_all(&state, &living);
     take(&mut state, confirmed);
     let joined = groups::join_group(&state, VOLUME, None).expect("five hold it");
     take(&mut state, joined);
     assert_eq!(shown(&state), "5 a3 a2 b3 b2 c1 c2: a1 b1");
+}
+
+#[test]
+fn a_new_group_does_not_wait_for_full_nodes_that_have_not_created_it() {
+    let (mut state, mut pending) = (state(), group(0));
+    pending.holders_mut().for_each(|member| member.created = None);
+    state.volumes.put(VolumeRecord {
+        groups: [].into(),
+        pending: Some(pending),
+        ..fixtures::volume()
+    });
+    let confirmed =
+        groups::confirm_all(&state, &[((VOLUME, 0), name("b1"), node("b1").incarnation)]);
+    take(&mut state, confirmed);
+    let changes = plan(&state, &but(Health::Full, &["a1", "b1", "c1"]));
+    take(&mut state, changes);
+    let members = &state.volumes[&VOLUME].pending.as_ref().expect("pending").members;
+    let names: Vec<_> = members.iter().map(|member| member.node.as_str()).collect();
+    assert_eq!(names, ["a3", "a2", "b1", "b2", "c1", "c2"], "zone c has no spare");
+    assert!(views::segments(&state, name("a3"))[0].fresh);
 }

@@ -33,7 +33,7 @@ pub(super) fn with_a_restore(gauges: &Gauges) -> World {
 
 pub(super) fn rewind_and_undo(world: &mut World) {
     let first = world.volume;
-    let second = world.leader().volumes().pop().expect("two volumes").id;
+    let second = world.leader().heads(|_| true).last().expect("two volumes").id;
     for (from, to, kept) in [(first, second, "main.before-1"), (second, first, "main.undone-2")] {
         let before = world.leader().volume(from).expect("in use");
         let rewound = loop {

@@ -1,6 +1,6 @@
 //! The storage node that sends or receives a global database's log: its tasks, reports and requests.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use registry::{
     AddGroup, CreateVolume, Destination, FOLLOWER, FOLLOWING, FollowTask, FollowerAction,
@@ -8,6 +8,7 @@ use registry::{
     ProblemCode, Region, RegionState, ReplicationAssignment, ReplicationHeartbeat, ReplicationTask,
     VolumeInfo,
 };
+use types::VolumeId;
 
 use crate::error::problem;
 use crate::policy::global;
@@ -18,6 +19,9 @@ use crate::store::membership::{Membership, Phase};
 const HURRIED_MS: u64 = 20;
 const BUSY_MS: u64 = 150;
 const IDLE_MS: u64 = 2_000;
+
+/// How long one request of a follower goes on adding groups.
+const GROW_FOR: Duration = Duration::from_secs(1);
 
 impl Inner {
     fn task(&self, record: &Membership) -> ReplicationTask {
@@ -41,7 +45,7 @@ impl Inner {
             seeded: global::is_seeded(&self.state, record),
             source: primary.and_then(|status| status.stream_address.clone()),
             hold: self.of_replicas(record.volume, 0).0,
-            news: self.news,
+            news: self.news.of_volume(record.volume),
         };
         ReplicationTask {
             global: config.id.clone(),
@@ -159,11 +163,7 @@ impl Service {
         match &request.action {
             FollowerAction::Open => return self.open_for_follower(request, &record),
             FollowerAction::Grow { epoch, groups } => {
-                let volume = self.volume(id)?;
-                if volume.groups.len() < *groups as usize {
-                    let expected_geometry = volume.geometry_epoch;
-                    self.add_group(id, &AddGroup { epoch: *epoch, expected_geometry })?;
-                }
+                self.grow_for_follower(id, *epoch, *groups)?;
             }
             FollowerAction::Rescue(rescue) => self.rescue(id, rescue).map(|_| ())?,
             FollowerAction::Seeded { epoch } => {
@@ -194,6 +194,22 @@ impl Service {
             }
         }
         self.volume(id)
+    }
+
+    /// Adds as many groups as it can in a moment, since the answer lists them all.
+    fn grow_for_follower(&self, id: VolumeId, epoch: u64, groups: u32) -> Result<(), Problem> {
+        let begun = Instant::now();
+        loop {
+            let (count, expected_geometry) =
+                self.lock().state.volume(id).map(|of| (of.groups.len(), of.geometry_epoch))?;
+            if count >= groups as usize {
+                return Ok(());
+            }
+            self.add_group(id, &AddGroup { epoch, expected_geometry })?;
+            if begun.elapsed() >= GROW_FOR {
+                return Ok(());
+            }
+        }
     }
 
     fn open_for_follower(

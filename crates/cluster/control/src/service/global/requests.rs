@@ -37,7 +37,7 @@ impl Service {
         volumes::check_name(volume)?;
         registry::check_region_name(region).map_err(invalid)?;
         let control = input::address::parse_servers(&request.control).map_err(invalid)?;
-        let found = self.volumes().into_iter().find(|of| of.name == *volume).ok_or_else(|| {
+        let found = self.heads(|name| name == volume).next().ok_or_else(|| {
             let message = format!("volume {volume} does not exist; see `sixfold volume list`");
             problem(ProblemCode::NotFound, message)
         })?;

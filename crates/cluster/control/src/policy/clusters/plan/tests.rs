@@ -18,7 +18,7 @@ use super::super::relocation::RETURN_AFTER;
 use super::super::{Reports, requests};
 use super::*;
 use crate::fixtures::VOLUME;
-use crate::health::usage::Heard;
+use crate::health::instances::Heard;
 use crate::store::records::Records;
 use crate::store::state::State;
 
