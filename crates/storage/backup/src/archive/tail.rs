@@ -40,8 +40,6 @@ pub(super) struct Tail<C, B> {
     pub reader: Reader<C>,
     pub buffer: B,
     pub coverage: Coverage,
-    /// Of the groups that answered, in order.
-    pub surveys: Vec<Survey>,
     pub surveyed: Time,
     /// For a volume that follows another region: the commits before this moment have reached its nodes. Zero for
     /// any volume that may lack commits of another region from any time.
@@ -58,7 +56,6 @@ impl<C: Cluster, B: Buffer> Tail<C, B> {
             reader,
             buffer,
             coverage: Coverage::default(),
-            surveys: Vec::new(),
             surveyed: Time(0),
             received_before: None,
             problem: None,
@@ -74,17 +71,11 @@ impl<C: Cluster, B: Buffer> Tail<C, B> {
     pub fn survey(&mut self, now: Time) {
         self.problem = None;
         let refreshed = self.reader.refresh();
-        let mut is_complete = self.noting(refreshed).is_some();
-        self.surveys.clear();
-        for group in (0..self.reader.groups()).map(GroupId) {
-            let survey = self.reader.survey(group);
-            match self.noting(survey) {
-                Some(survey) => self.surveys.push(survey),
-                None => is_complete = false,
-            }
-        }
-        let bound = self.surveys.iter().map(|survey| survey.complete).max();
-        let (bound, volume) = (bound.filter(|_| is_complete), &self.reader.described.volume);
+        let is_described = self.noting(refreshed).is_some();
+        let surveyed = self.reader.survey_all();
+        let is_complete = self.noting(surveyed).is_some() && is_described;
+        let bound = self.reader.surveys().bound().filter(|_| is_complete);
+        let volume = &self.reader.described.volume;
         let is_unannounced = bound > Some(self.reader.durable.end);
         self.unannounced_in = is_unannounced.then_some(volume.epoch);
         let time = if registry::is_set_aside(&volume.name) || self.received_before == Some(Time(0))
@@ -109,8 +100,7 @@ impl<C: Cluster, B: Buffer> Tail<C, B> {
     pub fn fill(&mut self, bytes_max: usize) -> bool {
         let Some(start) = self.buffer.position() else { return true };
         // A group that has nothing more to give in this step is not asked again.
-        let mut surveys: Vec<&Survey> =
-            self.surveys.iter().filter(|survey| survey.complete > start).collect();
+        let mut surveys = self.reader.surveys().beyond(start);
         let pull_bytes = PULL_BYTES.min((bytes_max / 2) as u32) / surveys.len().max(1) as u32;
         let pull_bytes = pull_bytes.max(PULL_BYTES_MIN);
         let mut is_intact = true;

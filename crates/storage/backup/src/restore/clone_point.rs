@@ -6,10 +6,10 @@
 use anyhow::{Context as _, bail, ensure};
 use protocol::Record;
 use registry::{VolumeInfo, WithEngine};
-use types::{Epoch, GroupId, Lsn, Span};
+use types::{Epoch, Lsn, Span};
 use wire::SegmentReport;
 
-use crate::source::{Cluster, Pulled, Reader, Survey, Tailer};
+use crate::source::{Cluster, Pulled, Reader, Tailer};
 
 /// Log that is requested at once.
 const PULL_BYTES: u32 = 4 << 20;
@@ -51,8 +51,8 @@ impl ClonePoint {
         let at = durable.filter(|at| at.end > Lsn::ZERO).context("the volume has no commits")?;
         // The groups and their members' positions are read after that point was known.
         let mut reader = Reader::new(cluster)?;
-        let surveys = (0..reader.groups()).map(|group| reader.survey(GroupId(group)));
-        let surveys: Vec<Survey> = surveys.collect::<Result<_, _>>()?;
+        reader.survey_all()?;
+        let surveys: Vec<_> = reader.surveys().all().cloned().collect();
         let epochs = || surveys.iter().map(|survey| survey.history.last_epoch());
         let epoch = epochs().max().unwrap_or_default();
         // Parts of different histories may have the same positions. A new group has no history yet.

@@ -86,7 +86,7 @@ pub fn drill(
     inspect: &mut dyn FnMut(&VolumeInfo) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checked> {
     let name = format!("{}{}", plan.index.volume, NameSuffix::Verifying);
-    if let Some(left) = control.volumes()?.iter().find(|volume| volume.name == name) {
+    if let Some(left) = control.volumes_in_brief()?.iter().find(|volume| volume.name == name) {
         discard(control, left);
     }
     let volume = restore(bucket, plan, engine, control, &name, &mut *report)?;

@@ -45,7 +45,7 @@ pub(super) fn ask<T>(
 /// # Errors
 /// Also when the control plane does not answer.
 pub fn check_name_is_free(control: &Client, name: &str) -> anyhow::Result<()> {
-    let is_taken = control.volumes()?.iter().any(|volume| volume.name == name);
+    let is_taken = control.volumes_in_brief()?.iter().any(|volume| volume.name == name);
     ensure!(
         !is_taken,
         "volume {name} already exists; a restore or clone always creates a new volume"
@@ -94,7 +94,7 @@ pub(super) fn finish(
 pub(super) fn create(control: &Client, plan: &Plan, name: &str) -> anyhow::Result<VolumeInfo> {
     check_name_is_free(control, name)?;
     let name = format!("{name}{RESTORING_SUFFIX}");
-    if let Some(left) = control.volumes()?.into_iter().find(|volume| volume.name == name) {
+    if let Some(left) = control.volumes_in_brief()?.into_iter().find(|volume| volume.name == name) {
         control.delete_volume(left.id, &DeleteVolume { force: true })?;
     }
     let (group_bytes, limit_bytes) = (Some(plan.index.group_bytes), plan.index.limit_bytes);
@@ -119,16 +119,22 @@ pub(super) fn fill(
     volume: &VolumeInfo,
     report: Report<'_>,
 ) -> anyhow::Result<u64> {
-    let mut volume = volume.clone();
-    while volume.groups.len() < plan.groups as usize {
-        report("creating groups", volume.groups.len() as u64, plan.groups.into())?;
-        let request = AddGroup { epoch: volume.epoch, expected_geometry: volume.geometry_epoch };
-        volume = ask("add a group", || match control.add_group(volume.id, &request) {
-            // An earlier try succeeded without an answer.
-            Err(error) if error.code() != Some(ProblemCode::Changed) => Err(error),
-            _ => control.volume(volume.id),
-        })?;
+    let shape = |volume: &VolumeInfo| (volume.groups.len() as u32, volume.geometry_epoch);
+    let (mut groups, mut expected_geometry) = shape(volume);
+    while groups < plan.groups {
+        report("creating groups", groups.into(), plan.groups.into())?;
+        let request = AddGroup { epoch: volume.epoch, expected_geometry };
+        (groups, expected_geometry) =
+            ask("add a group", || match control.add_group(volume.id, &request) {
+                Ok(added) => Ok((added.group.id + 1, added.geometry_epoch)),
+                // An earlier try succeeded without an answer.
+                Err(error) if error.code() == Some(ProblemCode::Changed) => {
+                    control.volume(volume.id).map(|volume| shape(&volume))
+                }
+                Err(error) => Err(error),
+            })?;
     }
+    let volume = ask("read the volume", || control.volume(volume.id))?;
     let mut filler = Filler::open(control, &volume, Span::ZERO)?;
     replay(bucket, plan, engine, report, &mut |record, watermark| filler.write(record, watermark))?;
     filler.close(plan.end)

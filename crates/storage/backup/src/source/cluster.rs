@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use link::Party;
-use registry::{Member, VolumeInfo, WithEngine};
-use types::VolumeId;
+use registry::changes::VolumeChanges;
+use registry::{GroupInfo, Member, VolumeInfo, WithEngine};
+use types::{GroupId, VolumeId};
 use volume::read::NodeClients;
 use wire::Message;
 
@@ -33,6 +34,27 @@ pub trait Cluster {
 
     /// The clock.
     fn now(&self) -> Time;
+
+    /// Brings a description up to date, and returns the groups whose members may have changed.
+    #[doc(hidden)]
+    fn refresh(&mut self, known: &mut WithEngine<VolumeInfo>) -> anyhow::Result<Vec<GroupId>> {
+        let volume = self.describe()?;
+        Ok(apply(VolumeChanges { volume, news: None, is_partial: false }, known))
+    }
+
+    /// Asks different nodes what has changed.
+    #[doc(hidden)]
+    fn ask_all(&mut self, requests: &[(Member, Message)]) -> Vec<anyhow::Result<Message>> {
+        requests.iter().map(|(member, message)| self.ask(member, message)).collect()
+    }
+}
+
+fn apply(changes: VolumeChanges, known: &mut WithEngine<VolumeInfo>) -> Vec<GroupId> {
+    let is_new = |group: &&GroupInfo| known.volume.groups.get(group.id as usize) != Some(*group);
+    let new = changes.volume.volume.groups.iter().filter(is_new);
+    let groups = new.map(|group| GroupId(group.id)).collect();
+    changes.apply(known);
+    groups
 }
 
 /// A volume of a running cluster.
@@ -41,19 +63,33 @@ pub struct LiveCluster {
     control: registry::Client,
     volume: VolumeId,
     clients: NodeClients,
+    /// Of the last refresh.
+    pub(super) news: Option<u64>,
 }
 
 impl LiveCluster {
     /// Connects as `party` when first used.
     #[must_use]
     pub fn new(control: registry::Client, party: Party, volume: VolumeId) -> LiveCluster {
-        LiveCluster { control, volume, clients: NodeClients::new(party) }
+        LiveCluster { control, volume, clients: NodeClients::new(party), news: None }
+    }
+
+    pub(super) fn take(
+        &mut self,
+        changes: VolumeChanges,
+        known: &mut WithEngine<VolumeInfo>,
+    ) -> Vec<GroupId> {
+        self.news = changes.news;
+        apply(changes, known)
     }
 }
 
 impl Cluster for LiveCluster {
     fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>> {
-        Ok(self.control.volume_with_engine(self.volume)?)
+        let VolumeChanges { volume, news, .. } = self.control.volume_changes(self.volume, None)?;
+        // What changes after it is also after any later description.
+        self.news = self.news.or(news);
+        Ok(volume)
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
@@ -67,5 +103,15 @@ impl Cluster for LiveCluster {
 
     fn now(&self) -> Time {
         Time::now()
+    }
+
+    fn refresh(&mut self, known: &mut WithEngine<VolumeInfo>) -> anyhow::Result<Vec<GroupId>> {
+        let changes = self.control.volume_changes(self.volume, self.news)?;
+        Ok(self.take(changes, known))
+    }
+
+    fn ask_all(&mut self, requests: &[(Member, Message)]) -> Vec<anyhow::Result<Message>> {
+        let requests = requests.iter().map(|(of, message)| (of.node, &*of.address, message));
+        self.clients.ask_all(&requests.collect::<Vec<_>>(), PROMPT_TIMEOUT)
     }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use link::Party;
 use registry::{Client, Member, VolumeInfo, WithEngine};
 use telemetry::jobs::BACKUP;
-use types::VolumeId;
+use types::{GroupId, VolumeId};
 use wire::Message;
 
 use super::cluster::{Cluster, LiveCluster};
@@ -34,30 +34,29 @@ pub(crate) struct PromptCluster {
     control: Client,
     volume: VolumeId,
     request: Arc<Request>,
-    /// The first description is waited for.
-    is_described: bool,
 }
 
 impl PromptCluster {
     pub fn new(control: Client, party: Party, volume: VolumeId) -> PromptCluster {
         let live = LiveCluster::new(control.clone(), party, volume);
-        PromptCluster { live, control, volume, request: Arc::default(), is_described: false }
+        PromptCluster { live, control, volume, request: Arc::default() }
     }
 }
 
 impl Cluster for PromptCluster {
-    /// A late answer is dropped: it may lack a group that was added before the next call (rule B5).
     fn describe(&mut self) -> anyhow::Result<WithEngine<VolumeInfo>> {
-        if !self.is_described {
-            return self.live.describe().inspect(|_| self.is_described = true);
-        }
+        self.live.describe()
+    }
+
+    /// A late answer is dropped: it may lack a group that was added before the next call (rule B5).
+    fn refresh(&mut self, known: &mut WithEngine<VolumeInfo>) -> anyhow::Result<Vec<GroupId>> {
         ensure!(!self.request.is_running.swap(true, Relaxed), IS_LATE);
-        let (control, volume, request) =
-            (self.control.clone(), self.volume, Arc::clone(&self.request));
+        let (control, volume, news, request) =
+            (self.control.clone(), self.volume, self.live.news, Arc::clone(&self.request));
         let (sender, answer) = channel();
         let ask = move || {
             let begun = Instant::now();
-            let described = BACKUP.attempt(|| Ok(control.volume_with_engine(volume)?));
+            let described = BACKUP.attempt(|| Ok(control.volume_changes(volume, news)?));
             if described.is_ok() {
                 request.millis.store(begun.elapsed().as_millis() as u64, Relaxed);
             }
@@ -67,11 +66,16 @@ impl Cluster for PromptCluster {
         let spawned = BACKUP.spawn("backup-describe", ask);
         spawned.inspect_err(|_| self.request.is_running.store(false, Relaxed))?;
         let patience = PATIENCE + 2 * Duration::from_millis(self.request.millis.load(Relaxed));
-        answer.recv_timeout(patience.min(PATIENCE_MAX)).ok().context(IS_LATE)?
+        let changes = answer.recv_timeout(patience.min(PATIENCE_MAX)).ok().context(IS_LATE)??;
+        Ok(self.live.take(changes, known))
     }
 
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
         self.live.ask(member, message)
+    }
+
+    fn ask_all(&mut self, requests: &[(Member, Message)]) -> Vec<anyhow::Result<Message>> {
+        self.live.ask_all(requests)
     }
 
     fn now(&self) -> Time {

@@ -1,39 +1,28 @@
 //! Decides in which order to ask members, and which of their answers are final (rules B1 and B3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use quorum::Quorum;
 use registry::{Member, VolumeInfo, WithEngine};
-use types::{Epoch, GroupId, History, Lsn, NodeId, PageKey, SegmentId, Span};
+use types::{Epoch, GroupId, Lsn, NodeId, PageKey, SegmentId, Span};
 use volume::read::Reports;
 use volume::read::log::{Fetched, HOLD_KEYS, LogRequest};
-use wire::{Batch, BatchHeader, Extension, Message, Refusal};
+use wire::{Batch, BatchHeader, Extension, Message, Refusal, SegmentReport};
 
 use super::cluster::Cluster;
+use super::surveys::{Survey, Surveys};
 use crate::format::chunk::Chunk;
 
-/// What three full members of a group that follow one history say. One of them holds whatever was durable before
-/// they were asked.
-#[derive(Debug)]
-pub struct Survey {
-    /// The group.
-    pub group: GroupId,
-    /// The history that they follow.
-    pub history: History,
-    /// Their highest SCL.
-    pub complete: Lsn,
-    /// All members, the most complete of the three first.
-    members: Vec<Member>,
-}
-
-impl Survey {
-    /// The group's members.
-    pub(crate) fn members(&self) -> &[Member] {
-        &self.members
-    }
+/// What a node has said in one round of [`Reader::survey_all`].
+#[derive(Clone, Copy)]
+enum Heard {
+    Changes,
+    /// It is of an earlier release, and is asked for each group.
+    Refusal,
+    Nothing,
 }
 
 /// The answer to a request for log.
@@ -61,6 +50,7 @@ pub struct Reader<C> {
     /// Nodes that failed are asked last, the latest failure last of all.
     failed: BTreeMap<NodeId, u64>,
     failures: u64,
+    surveys: Surveys,
 }
 
 impl<C: Cluster> Reader<C> {
@@ -74,12 +64,14 @@ impl<C: Cluster> Reader<C> {
             watermark: 0,
             failed: BTreeMap::new(),
             failures: 0,
+            surveys: Surveys::default(),
         })
     }
 
     /// Learns the volume's groups and members as they are now.
     pub fn refresh(&mut self) -> anyhow::Result<()> {
-        self.described = self.cluster.describe()?;
+        let changed = self.cluster.refresh(&mut self.described)?;
+        self.surveys.stale.extend(changed);
         Ok(())
     }
 
@@ -92,27 +84,108 @@ impl<C: Cluster> Reader<C> {
         SegmentId { volume: self.described.volume.id, group }
     }
 
+    fn note_failure(&mut self, node: NodeId) {
+        self.failures += 1;
+        self.failed.insert(node, self.failures);
+        self.surveys.unwatch(node);
+    }
+
     fn ask(&mut self, member: &Member, message: &Message) -> anyhow::Result<Message> {
-        self.cluster.ask(member, message).inspect_err(|_| {
-            self.failures += 1;
-            self.failed.insert(member.node, self.failures);
-        })
+        self.cluster.ask(member, message).inspect_err(|_| self.note_failure(member.node))
+    }
+
+    fn ask_report(
+        &mut self,
+        member: &Member,
+        group: GroupId,
+    ) -> anyhow::Result<Option<SegmentReport>> {
+        match self.ask(member, &Message::AskStanding { segment: self.segment(group) })? {
+            Message::Report { report, .. } => Ok(Some(report)),
+            _ => Ok(None),
+        }
+    }
+
+    /// What [`Reader::survey_all`] has found.
+    #[doc(hidden)]
+    pub fn surveys(&self) -> &Surveys {
+        &self.surveys
+    }
+
+    /// As [`Reader::survey`] for every group, with one request to each node that is needed. It fails if any group does.
+    #[doc(hidden)]
+    pub fn survey_all(&mut self) -> anyhow::Result<()> {
+        let volume = self.described.volume.id;
+        let requests = self.surveys.begin(volume, (self.groups(), self.durable_epoch));
+        let mut heard = self.ask_changes(&requests);
+        let (mut again, mut outcome) = (BTreeSet::new(), Ok(()));
+        while let Some(group) = self.surveys.stale.pop_first() {
+            // Its segments are created first. The round after it is listed takes it up.
+            if group.0 >= self.groups() {
+                continue;
+            }
+            let survey = self.survey_by(group, |reader, member| {
+                let node = member.node;
+                if !heard.contains_key(&node) {
+                    let request = (member.clone(), reader.surveys.request(node, volume));
+                    heard.extend(reader.ask_changes(&[request]));
+                }
+                match *heard.get(&node)? {
+                    Heard::Changes => reader.surveys.report(node, group),
+                    Heard::Refusal => {
+                        again.insert(group);
+                        let report = reader.ask_report(member, group);
+                        report.inspect_err(|_| _ = heard.insert(node, Heard::Nothing)).ok()?
+                    }
+                    Heard::Nothing => None,
+                }
+            });
+            if survey.is_err() {
+                again.insert(group);
+            }
+            self.surveys.set(group, survey.map_err(|error| outcome = Err(error)).ok());
+        }
+        self.surveys.end(again);
+        outcome
+    }
+
+    fn ask_changes(&mut self, requests: &[(Member, Message)]) -> BTreeMap<NodeId, Heard> {
+        let answers = self.cluster.ask_all(requests);
+        let hear = |((member, _), answer): (&(Member, Message), anyhow::Result<Message>)| {
+            let heard = match answer.map(|answer| self.surveys.hear(member, answer)) {
+                Ok(true) => Heard::Changes,
+                Ok(false) => Heard::Refusal,
+                Err(_) => {
+                    self.note_failure(member.node);
+                    Heard::Nothing
+                }
+            };
+            (member.node, heard)
+        };
+        requests.iter().zip(answers).map(hear).collect()
     }
 
     /// Asks a group's members how far they are, until three agree on a history that is recent enough.
     pub fn survey(&mut self, group: GroupId) -> anyhow::Result<Survey> {
-        let info = self.described.volume.groups.iter().find(|info| info.id == group.0);
-        let mut members =
-            info.with_context(|| format!("there is no group {group}"))?.members.clone();
+        self.survey_by(group, |reader, member| reader.ask_report(member, group).ok()?)
+    }
+
+    fn survey_by(
+        &mut self,
+        group: GroupId,
+        mut report_of: impl FnMut(&mut Self, &Member) -> Option<SegmentReport>,
+    ) -> anyhow::Result<Survey> {
+        let groups = &self.described.volume.groups;
+        let at = groups.binary_search_by_key(&group.0, |info| info.id).ok();
+        let at = at.with_context(|| format!("there is no group {group}"))?;
+        let mut members = groups[at].members.clone();
         members.sort_by_key(|member| self.failed.get(&member.node).copied());
-        let message = Message::AskStanding { segment: self.segment(group) };
         let mut reports = Reports::default();
-        for member in members.clone() {
-            let Ok(Message::Report { report, .. }) = self.ask(&member, &message) else { continue };
+        for at in 0..members.len() {
+            let Some(report) = report_of(self, &members[at]) else { continue };
             let epoch = report.history.last_epoch();
             // A group that was just added follows no history yet, and is empty.
             if epoch >= self.durable_epoch || epoch == Epoch(0) {
-                reports.add(&member, report);
+                reports.add(&members[at], report);
             }
             let Some(standing) = reports.standing() else { continue };
             self.watermark = self.watermark.max(standing.watermark);
@@ -245,8 +318,7 @@ impl<C: Cluster> Reader<C> {
                 Ok(Chunk { group, from, to: next.unwrap_or(past), read_point, pages })
             }
             other => {
-                self.failures += 1;
-                self.failed.insert(member.node, self.failures);
+                self.note_failure(member.node);
                 let node = member.node;
                 match other {
                     Message::Refused(why) => bail!("{node} cannot scan group {group}: {why}"),

@@ -10,6 +10,7 @@ mod seeding;
 mod settings;
 mod simulation;
 mod stores;
+mod surveys;
 mod world;
 
 use proptest::test_runner::{Config, RngSeed};

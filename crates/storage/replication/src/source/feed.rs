@@ -1,8 +1,9 @@
 //! Follows a live volume's durable log closely, with the timeline of each record (rules X1 and X2).
 //!
-//! It polls only group 0 and the groups that had parts lately. The others are asked when the chain of records breaks.
+//! It polls only group 0 and the groups that had parts lately. When the chain of records breaks, the nodes are asked which others have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use backup::Time;
@@ -46,7 +47,8 @@ pub struct Feed<C> {
     next: Option<Record>,
     /// The newest history seen, which is at least that of the durable point.
     history: History,
-    surveys: BTreeMap<GroupId, Survey>,
+    /// Of the groups that are polled, or had parts after the position.
+    surveys: BTreeMap<GroupId, Arc<Survey>>,
     /// The last turn in which each group had parts.
     active: BTreeMap<GroupId, u64>,
     turn: u64,
@@ -133,12 +135,19 @@ impl<C: Cluster> Feed<C> {
         if survey.history.last_epoch() > self.history.last_epoch() {
             self.history = survey.history.clone();
         }
-        self.surveys.insert(group, survey);
+        self.surveys.insert(group, Arc::new(survey));
         Ok(())
     }
 
     fn survey_all(&mut self) -> anyhow::Result<()> {
-        (0..self.groups()).try_for_each(|group| self.survey(GroupId(group)))
+        self.reader.survey_all()?;
+        let all = self.reader.surveys();
+        if all.newest_history().last_epoch() > self.history.last_epoch() {
+            self.history = all.newest_history().clone();
+        }
+        let ahead = all.beyond(self.tailer.position.end).into_iter();
+        self.surveys = ahead.map(|survey| (survey.group, survey)).collect();
+        Ok(())
     }
 
     /// Looks for the next records; `everywhere` when there may be some that the polled groups know nothing of.
@@ -178,8 +187,8 @@ impl<C: Cluster> Feed<C> {
         if after >= self.durable() {
             return Ok(Found::Nothing);
         }
-        let is_due = |of: &&Survey| self.tailer.wants(of.group) && of.complete > after;
-        let due: Vec<&Survey> = self.surveys.values().filter(is_due).collect();
+        let is_due = |of: &&Arc<Survey>| self.tailer.wants(of.group) && of.complete > after;
+        let due: Vec<_> = self.surveys.values().filter(is_due).collect();
         let bytes_max = (PULL_BYTES / due.len().max(1) as u32).max(PULL_BYTES_MIN);
         let mut outcome = Ok(Found::Nothing);
         let mut stale = Vec::new();
@@ -241,7 +250,7 @@ pub fn chunk<C: Cluster>(reader: &mut Reader<C>, start: Span, at: Cursor) -> any
     if chunk.is_err() {
         // Other groups may know a later durable point, and there may be new members.
         reader.refresh().ok();
-        (0..reader.groups()).for_each(|group| drop(reader.survey(GroupId(group))));
+        reader.survey_all().ok();
     }
     chunk.with_context(|| format!("cannot copy group {}", at.group))
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use backup::Time;
 use backup::source::{Cluster, Reader};
-use types::{GroupId, Lsn};
+use types::Lsn;
 
 /// When there are more, every other one is dropped.
 const STAMPS_MAX: usize = 2048;
@@ -27,12 +27,10 @@ impl Stamp {
     /// # Errors
     /// When the list of groups or three members of one cannot be had.
     pub fn take<C: Cluster>(reader: &mut Reader<C>) -> anyhow::Result<Stamp> {
-        let (time, at, mut bound) = (reader.cluster.now(), Instant::now(), Lsn::ZERO);
+        let (time, at) = (reader.cluster.now(), Instant::now());
         reader.refresh()?;
-        for group in 0..reader.groups() {
-            bound = bound.max(reader.survey(GroupId(group))?.complete);
-        }
-        Ok(Stamp { time, at, bound })
+        reader.survey_all()?;
+        Ok(Stamp { time, at, bound: reader.surveys().bound().unwrap_or_default() })
     }
 }
 

@@ -15,7 +15,7 @@ use super::tuning::{QUIET_AFTER, RETRY_AFTER, RETRY_AFTER_MAX};
 use crate::format::log_table::Point;
 use crate::format::save_table::{SaveRef, Saves};
 use crate::format::series::Series;
-use crate::source::Survey;
+use crate::source::{Survey, Surveys};
 use crate::time::Time;
 
 /// A save is asked only for log this old. The low-water mark has passed that, so a flush for it builds whole pages.
@@ -28,6 +28,8 @@ const GROUPS_PER_SAVE_BYTES: u64 = 8;
 /// Saves of one volume at once, and those on one node.
 const RUNNING_MAX: usize = 32;
 const RUNNING_ON_NODE_MAX: usize = 2;
+/// Groups that are tried for the next save. If their nodes are all busy, it waits for one of those.
+const CANDIDATES_MAX: usize = 256;
 /// What is remembered of one group. Beyond it, neighbours are joined.
 const STRETCHES_MAX: usize = 256;
 /// Another member uploads the whole group again, so the usual one is waited for as long as that would take at this
@@ -70,8 +72,8 @@ struct Trouble {
 /// What decides on a save, besides what [`Saving`] knows.
 pub(super) struct Outlook<'a> {
     pub series: &'a Series,
-    /// In order. They were made after `durable` was known to be.
-    pub surveys: &'a [Survey],
+    /// They were made after `durable` was known to be.
+    pub surveys: &'a Surveys,
     pub durable: Lsn,
     pub now: Time,
     /// When the log last grew.
@@ -108,8 +110,7 @@ pub(super) struct Saving {
 
 impl Outlook<'_> {
     fn survey(&self, group: u32) -> Option<&Survey> {
-        let at = self.surveys.binary_search_by_key(&GroupId(group), |survey| survey.group);
-        self.surveys.get(at.ok()?)
+        self.surveys.get(GroupId(group))
     }
 }
 
@@ -210,18 +211,28 @@ impl Saving {
             let is_surveyed = stretches.back().is_some_and(|last| last.last <= outlook.durable);
             !is_surveyed || outlook.survey(*group).is_none_or(|survey| survey.complete > flushed)
         });
-        let may_begin = |group: u32| {
+        self.troubles
+            .retain(|group, _| self.unsaved.contains_key(group) || self.required.contains(group));
+        let candidate = |group: u32| {
             let is_waiting = self.troubles.get(&group).is_some_and(|of| outlook.now < of.retry_at);
-            let survey = outlook.survey(group).filter(|_| !is_waiting)?;
-            let member = self.uploader(survey).filter(|_| !self.running.contains_key(&group))?;
+            let is_free = !is_waiting && !self.running.contains_key(&group);
+            outlook.survey(group).filter(|_| is_free).map(|survey| (group, survey))
+        };
+        let may_begin = |(group, survey): (u32, &'a Survey)| {
+            let member = self.uploader(survey)?;
             let busy = self.running.values().filter(|running| running.node == member.node);
             (busy.count() < RUNNING_ON_NODE_MAX).then_some((group, survey, member))
         };
         let changed = self.unsaved.iter().filter_map(|(group, all)| Some((*group, all.front()?)));
-        let mut due: Vec<_> = changed.filter(|(_, oldest)| self.is_due(oldest, outlook)).collect();
+        // One that has failed is a problem until it succeeds, so it stays due.
+        let is_due = |(group, oldest): &(u32, &Stretch)| {
+            self.troubles.contains_key(group) || self.is_due(oldest, outlook)
+        };
+        let mut due: Vec<_> = changed.filter(is_due).collect();
         due.sort_by_key(|(_, oldest)| oldest.before.end);
         let groups = self.required.iter().copied().chain(due.iter().map(|(group, _)| *group));
-        let (group, survey, member) = groups.into_iter().find_map(may_begin)?;
+        let (group, survey, member) =
+            groups.filter_map(candidate).take(CANDIDATES_MAX).find_map(may_begin)?;
 
         let (node, uploaded) = (member.node, Arc::<AtomicU64>::default());
         let progress = Arc::clone(&uploaded);
@@ -332,5 +343,38 @@ impl Saving {
             }
         }
         table.recent.len() > entered
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_save_that_failed_in_a_quiet_moment_is_tried_again_while_the_log_grows() {
+        let member = Member {
+            node: "a1".parse().expect("a name"),
+            az: "a".parse().expect("a zone"),
+            address: String::new(),
+            incarnation: types::Incarnation(1),
+            since: registry::first_members(),
+        };
+        let last = Point { end: Lsn(100), groups: 1, ..Point::default() };
+        let (series, start) = (Series { last, ..Series::default() }, Time::default());
+        let surveys = Surveys::of_one(last.end, vec![member]);
+        let mut saving = Saving::new(&series, Saves::default(), (false, 0), start);
+        let at = |seconds| start.plus(Duration::from_secs(seconds));
+        let outlook = |now, written| Outlook {
+            series: &series,
+            surveys: &surveys,
+            durable: last.end,
+            now,
+            written,
+            save_bytes: 1000,
+        };
+        assert!(saving.begin(&outlook(at(5), at(5)), 1).is_none(), "too little has changed");
+        assert!(saving.begin(&outlook(at(9), at(5)), 1).is_some());
+        saving.end(1, Err("it is behind".to_owned()), at(9));
+        assert!(saving.begin(&outlook(at(20), at(20)), 2).is_some());
     }
 }

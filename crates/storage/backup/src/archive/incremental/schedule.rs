@@ -249,7 +249,7 @@ impl<C: Cluster> Coordinator<C> {
         }
         let outlook = Outlook {
             series: self.root.series.last()?,
-            surveys: &self.tail.surveys,
+            surveys: self.tail.reader.surveys(),
             durable: self.surveyed_after,
             now: self.steady,
             written: self.written,

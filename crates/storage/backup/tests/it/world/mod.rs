@@ -11,6 +11,7 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use encryption::MasterKeys;
 use protocol::Record;
+use protocol::changes::Journal;
 use registry::{EngineVersion, GroupInfo, Member, VolumeInfo, WithEngine};
 use types::{
     ClusterId, EngineError, Epoch, EpochStart, GroupId, History, Incarnation, Lsn, MembershipEpoch,
@@ -144,6 +145,10 @@ pub struct World {
     pub history: History,
     /// Each group's live parts, and its members.
     groups: Vec<(GroupLog, [Replica; 6])>,
+    /// Each member's journal, with the reports that it has noted.
+    journals: BTreeMap<usize, (Journal, Vec<SegmentReport>)>,
+    /// Reports that members have sent.
+    pub reports_sent: usize,
     pub objects: BTreeMap<String, Bytes>,
     pub writing: bool,
     pub faulty: bool,
@@ -442,16 +447,38 @@ impl World {
             Message::Chunk(_) if self.is_old => {
                 Message::Refused(Refusal::Version { ours: 4, theirs: 5 })
             }
-            Message::Chunk(bytes) => {
-                let Ok(Extension::PullPacked { segment, history, after, .. }) =
-                    Extension::decode(bytes.clone())
-                else {
-                    panic!("it is no request for log");
-                };
-                packed(pull(replica(&segment), segment, &history, after, cuts))
-            }
+            Message::Chunk(bytes) => match Extension::decode(bytes.clone()) {
+                Ok(Extension::PullPacked { segment, history, after, .. }) => {
+                    packed(pull(replica(&segment), segment, &history, after, cuts))
+                }
+                Ok(Extension::AskChanges { run, revision, .. }) => {
+                    self.changes(member, run, revision).into()
+                }
+                other => panic!("an archiver does not send {other:?}"),
+            },
             other => panic!("an archiver only reads, but sent {other:?}"),
         }
+    }
+
+    fn changes(&mut self, member: usize, run: u64, revision: u64) -> Extension {
+        if self.faulty && self.below(50) == 0 {
+            self.journals.remove(&member); // the node has restarted
+        }
+        let (reports, next_run) = (self.reports(member), self.below(u64::MAX));
+        let new = || (Journal::new(next_run), Vec::new());
+        let (journal, noted) = self.journals.entry(member).or_insert_with(new);
+        for (group, report) in (0..).map(GroupId).zip(&reports) {
+            if noted.get(group.0 as usize) != Some(report) {
+                journal.note(SegmentId { volume: VOLUME, group }, true);
+            }
+        }
+        *noted = reports;
+        let changed = journal.since(VOLUME, run, revision);
+        let answer = changed.answer(|group| noted.get(group.0 as usize).cloned());
+        if let Extension::Changes { reports, .. } = &answer {
+            self.reports_sent += reports.len();
+        }
+        answer
     }
 }
 
