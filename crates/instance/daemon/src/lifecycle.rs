@@ -136,7 +136,7 @@ pub fn look_up(
             control.create_volume_with_engine(&request)
         });
     }
-    let volumes = patiently("look for the volume", stop, || control.volumes())?;
+    let volumes = patiently("look for the volume", stop, || control.volumes_in_brief())?;
     let volume = volumes.into_iter().find(|volume| volume.name == *name).with_context(|| {
         format!(
             "there is no volume `{name}` to replicate; `sixfold volume list` shows those there are"

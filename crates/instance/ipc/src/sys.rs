@@ -197,6 +197,18 @@ pub fn write(fd: i32, from: &[u8]) -> Result<usize, i32> {
         .map(|count| usize::try_from(count).unwrap_or(0))
 }
 
+/// [`write`] at an offset.
+///
+/// # Errors
+/// The errno.
+#[doc(hidden)]
+pub fn write_at(fd: i32, from: &[u8], offset: u64) -> Result<usize, i32> {
+    let (start, bytes) = (from.as_ptr(), from.len());
+    // SAFETY: `from` is valid for reading for its length.
+    restarting(|| unsafe { libc::syscall(libc::SYS_pwrite64, fd, start, bytes, offset) })
+        .map(|count| usize::try_from(count).unwrap_or(0))
+}
+
 /// Own process id.
 #[must_use]
 pub fn own_pid() -> u32 {

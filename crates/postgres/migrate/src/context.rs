@@ -166,7 +166,7 @@ impl Context {
     }
 
     pub(crate) fn find(&self, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
-        Ok(self.volumes()?.into_iter().find(|volume| volume.name == name))
+        self.ask("look for the volume", |control| control.volume_named(name))
     }
 
     /// The volume of this name, which must hold a database.

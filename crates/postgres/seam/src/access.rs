@@ -154,14 +154,7 @@ pub fn discard(
 ) {
     let count = blocks.end.saturating_sub(blocks.start);
     claimant.publish(name, blocks.start, count);
-    blocks.clone().for_each(|block| map.claim_discard(block, claimant));
-    let done = cut();
-    for block in blocks {
-        if done {
-            map.release_cleared(block);
-        } else {
-            map.release_unchanged(block);
-        }
-    }
+    map.claim_discards(blocks.clone(), claimant);
+    map.release_discards(blocks, cut());
     claimant.retire();
 }

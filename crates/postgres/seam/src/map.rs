@@ -1,18 +1,16 @@
 //! Presence maps: which blocks of a relation segment file are really there, and the protocol by
 //! which PostgreSQL's processes and the driver change that without a lock between them.
 //!
+//! Each of a segment's 131,072 blocks has a 32-bit word:
+//!
 //! ```text
-//! byte 0      magic, 8 bytes
-//! byte 8      32 bits: the file has no hole below this offset (0: unknown)
-//! byte 16     64 bits: the map's ID (0: none yet); zeros up to 4096
-//! byte 4096   one 32-bit word per block of the segment (131,072 of them):
-//!             bit 0 ABSENT   1 REFERENCED   2 WRITTEN   3 WRITING   4 WAITERS
-//!             bits 5..17 owner of the claim (place on the board), 0 = unclaimed
-//!             bits 17..32 number of times the block was made absent, wrapping
+//! bit 0 ABSENT   1 REFERENCED   2 WRITTEN   3 WRITING   4 WAITERS
+//! bits 5..17   owner of the claim (place on the board), 0 = unclaimed
+//! bits 17..32  number of times the block was made absent, wrapping
 //! ```
 //!
 //! A word of zeros is a present block, so a new file, and whatever a file grows by, is present
-//! (rule R2), and holes in it are zeros as in any file.
+//! (rule R2), and holes in it are zeros as in any file. `layout` says how words are stored.
 //!
 //! ```text
 //!            fill: claim, write, release            write by PostgreSQL: claim, write, release
@@ -24,11 +22,15 @@
 //! The count is what makes a read right: a reader notes the word, reads, and looks again. If the
 //! block was evicted and filled in between, ABSENT looks the same but the count does not (rule H5).
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst, fence};
+mod file;
+mod layout;
 
+use std::ops::Range;
+use std::sync::atomic::{Ordering::SeqCst, fence};
+
+use self::layout::{MAP_BYTES, PAGE_BLOCKS, Place, Word};
 use crate::slot::Claimant;
 use crate::sys::{self, Mapping};
-use crate::{Instance, PathText, SegmentName};
 
 /// Bytes of a block.
 pub const BLOCK_BYTES: u64 = 8192;
@@ -38,15 +40,6 @@ pub const BLOCKS_PER_SEGMENT: u32 = 131_072;
 /// The bytes of a block.
 #[doc(hidden)]
 pub type Page = [u8; BLOCK_BYTES as usize];
-
-const MAGIC: &[u8; 8] = b"SIXMAP01";
-const HEADER_BYTES: usize = 4096;
-/// Where the header says how far the file has its space on the disk.
-const ALLOCATED_AT: usize = 8;
-const ID_AT: usize = 16;
-/// What the system gives a mapped file its place by.
-const PAGE_BYTES: usize = 4096;
-const MAP_BYTES: usize = HEADER_BYTES + BLOCKS_PER_SEGMENT as usize * 4;
 
 const ABSENT: u32 = 1;
 const REFERENCED: u32 = 1 << 1;
@@ -129,124 +122,6 @@ pub struct Map {
 }
 
 impl Map {
-    /// Opens a segment's map; `None` when it has none, i.e. is wholly present.
-    ///
-    /// # Errors
-    /// The errno; EINVAL for a file that is no map.
-    pub fn open(instance: &Instance, name: &SegmentName) -> Result<Option<Map>, i32> {
-        let path = instance.map(name);
-        match sys::open(terminated(&path)?, libc::O_RDWR, 0) {
-            Ok(fd) => {
-                let mut magic = [0; 8];
-                if sys::read(fd, &mut magic) != Ok(8) || magic != *MAGIC {
-                    sys::close(fd);
-                    return Err(libc::EINVAL);
-                }
-                Map::mapped(fd).map(Some)
-            }
-            Err(libc::ENOENT) => Ok(None),
-            Err(errno) => Err(errno),
-        }
-    }
-
-    /// The map of a file that is about to be made: everything present. If one of that name is left
-    /// from a file removed by a process that died on the way, it is emptied.
-    ///
-    /// # Errors
-    /// The errno.
-    pub fn for_new_file(
-        instance: &Instance,
-        name: &SegmentName,
-        claimant: Claimant<'_>,
-    ) -> Result<Map, i32> {
-        loop {
-            if let Some(map) = Map::open(instance, name)? {
-                let dirty = |block: &u32| map.state(*block) != State(0);
-                let end = (0..BLOCKS_PER_SEGMENT).rev().find(dirty).map_or(0, |last| last + 1);
-                crate::access::discard(&map, name, claimant, 0..end, || true);
-                return Ok(map);
-            }
-            let (map, fresh) = Map::unnamed(instance, name, 0)?;
-            let linked = sys::link(terminated(&fresh)?, terminated(&instance.map(name))?);
-            sys::unlink(terminated(&fresh)?)?;
-            match linked {
-                Ok(()) => return Ok(map),
-                Err(libc::EEXIST) => {}
-                Err(errno) => return Err(errno),
-            }
-        }
-    }
-
-    /// Makes the map of a skeleton file whose first `blocks` blocks are absent, replacing any of
-    /// that name: for the driver, before PostgreSQL starts. Appears complete or not at all.
-    ///
-    /// # Errors
-    /// The errno.
-    pub fn create_absent(instance: &Instance, name: &SegmentName, blocks: u32) -> Result<Map, i32> {
-        let (map, fresh) = Map::unnamed(instance, name, blocks)?;
-        sys::rename(terminated(&fresh)?, terminated(&instance.map(name))?)?;
-        Ok(map)
-    }
-
-    /// [`Map::create_absent`] in a directory that nothing uses until it is complete, with half the system calls.
-    ///
-    /// # Errors
-    /// The errno.
-    pub fn lay_out_absent(instance: &Instance, name: &SegmentName, blocks: u32) -> Result<(), i32> {
-        let path = instance.map(name);
-        let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
-        let fd = match sys::open(terminated(&path)?, flags, 0o600) {
-            Err(libc::EEXIST) => return Map::create_absent(instance, name, blocks).map(drop),
-            opened => opened?,
-        };
-        let ready = write_new(fd, blocks.min(BLOCKS_PER_SEGMENT))
-            .and_then(|()| sys::resize(fd, MAP_BYTES as u64))
-            .and_then(|()| instance.adopt(terminated(&path)?));
-        sys::close(fd);
-        ready
-    }
-
-    /// A complete map under a temporary name of this process.
-    fn unnamed(
-        instance: &Instance,
-        name: &SegmentName,
-        blocks: u32,
-    ) -> Result<(Map, PathText), i32> {
-        let mut fresh = instance.map(name);
-        fresh.push(b".new").push_number(u64::from(sys::own_pid()));
-        let flags = libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
-        let fd = sys::open(terminated(&fresh)?, flags, 0o600)?;
-        let ready = write_new(fd, blocks.min(BLOCKS_PER_SEGMENT))
-            .and_then(|()| sys::resize(fd, MAP_BYTES as u64))
-            .and_then(|()| instance.adopt(terminated(&fresh)?));
-        if let Err(errno) = ready {
-            sys::close(fd);
-            return Err(errno);
-        }
-        let map = Map::mapped(fd)?;
-        Ok((map, fresh))
-    }
-
-    /// Removes a segment's map from the directory.
-    ///
-    /// # Errors
-    /// The errno, ENOENT included.
-    pub fn remove(instance: &Instance, name: &SegmentName) -> Result<(), i32> {
-        sys::unlink(terminated(&instance.map(name))?)
-    }
-
-    /// Maps an open map file and closes the descriptor.
-    fn mapped(fd: i32) -> Result<Map, i32> {
-        let bytes = sys::file_bytes(fd);
-        let mapping = match bytes {
-            Ok(bytes) if bytes == MAP_BYTES as u64 => Mapping::shared(fd, MAP_BYTES),
-            Ok(_) => Err(libc::EINVAL),
-            Err(errno) => Err(errno),
-        };
-        sys::close(fd);
-        mapping.inspect(Mapping::read_no_further).map(|mapping| Map { mapping })
-    }
-
     /// Gives up the value but not the mapping, for tables of plain words.
     #[must_use]
     pub fn into_raw(self) -> *mut u8 {
@@ -265,60 +140,15 @@ impl Map {
         Some(Map { mapping: unsafe { Mapping::from_parts(start, MAP_BYTES) } })
     }
 
-    /// Makes sure that an untouched block's word can be written. Its page may be a hole in the map's file; on a full
-    /// disk a store there would end the process (rule H14).
-    ///
-    /// # Errors
-    /// ENOSPC.
-    pub fn make_room(&self, block: u32) -> Result<(), i32> {
-        let at = HEADER_BYTES + block as usize * 4;
-        let allocated = self.allocated().load(SeqCst) as usize;
-        if allocated != 0 && block < BLOCKS_PER_SEGMENT {
-            let end = (at + 1).next_multiple_of(PAGE_BYTES);
-            if end > allocated {
-                self.mapping.make_room(allocated, end - allocated)?;
-                self.allocated().fetch_max(end as u32, SeqCst);
-            }
-            return Ok(());
-        }
-        let begins_page = at.is_multiple_of(PAGE_BYTES);
-        if block >= BLOCKS_PER_SEGMENT
-            || !begins_page && block.checked_sub(1).is_some_and(|last| !self.is_untouched(last))
-        {
-            return Ok(()); // the word before is in the same page, and was written
-        }
-        self.mapping.make_room(at - at % PAGE_BYTES, PAGE_BYTES)
-    }
-
-    /// [`Map::make_room`] for a range of blocks.
-    ///
-    /// # Errors
-    /// ENOSPC.
-    pub fn make_room_for(&self, blocks: std::ops::Range<u32>) -> Result<(), i32> {
-        let last = blocks.clone().next_back();
-        blocks.step_by(PAGE_BYTES / 4).chain(last).try_for_each(|block| self.make_room(block))
-    }
-
-    /// The offset below which the map's file has no hole; zero in the maps of older versions.
-    fn allocated(&self) -> &AtomicU32 {
-        // SAFETY: as in `word`.
-        unsafe { self.mapping.start().add(ALLOCATED_AT).cast::<AtomicU32>().as_ref() }
-    }
-
-    fn id_word(&self) -> &AtomicU64 {
-        // SAFETY: as in `word`; the offset is a multiple of eight.
-        unsafe { self.mapping.start().add(ID_AT).cast::<AtomicU64>().as_ref() }
-    }
-
     /// What tells this map from an earlier or later one of its name; zero if it has no ID.
     pub(crate) fn id(&self) -> u64 {
         self.id_word().load(SeqCst)
     }
 
-    /// The map's ID. If it has none, it gets one from this random number.
+    /// The map's ID. If it has none, it gets one from this random number; on a full disk it may stay zero.
     #[doc(hidden)]
     pub fn assign_id(&self, random: impl FnOnce() -> u64) -> u64 {
-        if self.id() == 0 {
+        if self.id() == 0 && self.make_room_for_header().is_ok() {
             // Another thread may have been first.
             self.id_word().compare_exchange(0, random().max(1), SeqCst, SeqCst).ok();
         }
@@ -331,25 +161,21 @@ impl Map {
         self.state(block) == State(0)
     }
 
-    fn word(&self, block: u32) -> Option<&AtomicU32> {
-        if block >= BLOCKS_PER_SEGMENT {
-            return None;
-        }
-        let at = HEADER_BYTES + block as usize * 4;
-        // On a full tmpfs even reading a hole would end the process. Its words are zero.
-        let allocated = self.allocated().load(SeqCst) as usize;
-        if (1..=at).contains(&allocated) && !self.mapping.can_read(at - at % PAGE_BYTES) {
-            return None;
-        }
-        // SAFETY: `at` is inside the mapping (its size was checked) and a multiple of four; the
-        // mapping lives as long as `self`; the words are only ever used as atomics.
-        Some(unsafe { self.mapping.start().add(at).cast::<AtomicU32>().as_ref() })
-    }
-
     /// The block's state. Blocks past the segment's end are present.
     #[must_use]
     pub fn state(&self, block: u32) -> State {
-        State(self.word(block).map_or(0, |word| word.load(SeqCst)))
+        self.place(block).state()
+    }
+
+    /// The blocks of a range that are present, with their states. It skips pages of the map that were never used.
+    #[doc(hidden)]
+    pub fn present(&self, blocks: Range<u32>) -> impl Iterator<Item = (u32, State)> {
+        let is_used = |run: &Range<u32>| match self.place(run.start) {
+            Place::Word(_) => true,
+            place => !place.state().is_absent(),
+        };
+        let states = by_page(blocks).filter(is_used).flatten().map(|at| (at, self.state(at)));
+        states.filter(|(_, state)| !state.is_absent())
     }
 
     // ---- reading --------------------------------------------------------------------------
@@ -357,14 +183,16 @@ impl Map {
     /// Looks at a block that is about to be read, and marks it referenced.
     #[must_use]
     pub fn look(&self, block: u32) -> State {
-        let Some(word) = self.word(block) else { return State(0) };
-        let seen = word.load(SeqCst);
+        let seen = self.state(block);
         // The mark is not worth a page of a full disk.
-        if seen & REFERENCED == 0 && (seen != 0 || self.make_room(block).is_ok()) {
-            word.fetch_or(REFERENCED, SeqCst);
+        if !seen.is_referenced()
+            && self.make_room(block).is_ok()
+            && let Place::Word(word) = self.place(block)
+        {
+            word.set(REFERENCED);
         }
         fence(SeqCst);
-        State(seen)
+        seen
     }
 
     /// Looks again after the read; see [`State::held_until`].
@@ -376,9 +204,8 @@ impl Map {
 
     /// Waits while the block is claimed. Undoes the claim if its owner is dead.
     pub fn wait_unclaimed(&self, block: u32, claimant: Claimant<'_>) {
-        let Some(word) = self.word(block) else { return };
-        loop {
-            let seen = word.load(SeqCst);
+        while let Place::Word(word) | Place::Page(word) = self.place(block) {
+            let seen = word.load();
             if !State(seen).is_claimed() {
                 return;
             }
@@ -389,7 +216,8 @@ impl Map {
     // ---- claims ---------------------------------------------------------------------------
 
     /// Claims a block for a write by PostgreSQL, waiting for a fill or eviction under way. The
-    /// range must have been published. Blocks are claimed in ascending order (rule H6).
+    /// range must have been published. Blocks are claimed in ascending order (rule H6). Without [`Map::make_room`]
+    /// before, it may wait for space on the disk.
     pub fn claim_write(&self, block: u32, claimant: Claimant<'_>) {
         self.claim(block, WRITING | WRITTEN | REFERENCED, claimant);
     }
@@ -400,16 +228,62 @@ impl Map {
     }
 
     fn claim(&self, block: u32, marks: u32, claimant: Claimant<'_>) {
-        let Some(word) = self.word(block) else { return };
         loop {
-            let seen = word.load(SeqCst);
-            if State(seen).is_claimed() {
-                wait_once(word, seen, claimant);
-                continue;
+            match self.place(block) {
+                Place::Nowhere => return,
+                Place::Page(_) => {
+                    self.wait_unclaimed(block, claimant);
+                    if self.make_room(block).is_err() {
+                        sys::sleep(PATIENCE_MILLISECONDS);
+                    }
+                }
+                Place::Word(word) => {
+                    let seen = word.load();
+                    if State(seen).is_claimed() {
+                        wait_once(word, seen, claimant);
+                    } else if word.replace(seen, seen | marks | claimant.index << OWNER_SHIFT) {
+                        return;
+                    }
+                }
             }
-            let claimed = seen | marks | claimant.index << OWNER_SHIFT;
-            if word.compare_exchange(seen, claimed, SeqCst, SeqCst).is_ok() {
-                return;
+        }
+    }
+
+    /// Claims a range that is about to be cut off or removed. Whole pages that were never used are claimed in the
+    /// header, so that a drop needs no space for them (rule H21).
+    pub(crate) fn claim_discards(&self, blocks: Range<u32>, claimant: Claimant<'_>) {
+        for run in by_page(blocks) {
+            if run.len() < PAGE_BLOCKS as usize || !self.claim_page(run.start, claimant) {
+                run.for_each(|block| self.claim_discard(block, claimant));
+            }
+        }
+    }
+
+    /// False if the block's page has its words.
+    fn claim_page(&self, block: u32, claimant: Claimant<'_>) -> bool {
+        while let Place::Page(page) = self.place(block) {
+            let seen = page.load();
+            if State(seen).is_claimed() {
+                wait_once(page, seen, claimant);
+            } else if self.make_room_for_header().is_err() {
+                sys::sleep(PATIENCE_MILLISECONDS);
+            } else if !layout::has_words(seen)
+                && page.replace(seen, seen | claimant.index << OWNER_SHIFT)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Releases what [`Map::claim_discards`] has claimed.
+    pub(crate) fn release_discards(&self, blocks: Range<u32>, are_gone: bool) {
+        for run in by_page(blocks) {
+            match (self.place(run.start), are_gone) {
+                (Place::Page(page), true) => release(page, |now| now & !ABSENT),
+                (Place::Page(page), false) => release(page, |now| now),
+                (_, true) => run.for_each(|block| self.release_cleared(block)),
+                (_, false) => run.for_each(|block| self.release_unchanged(block)),
             }
         }
     }
@@ -429,22 +303,19 @@ impl Map {
     }
 
     fn claim_if(&self, block: u32, claimant: Claimant<'_>, fit: impl Fn(State) -> bool) -> bool {
-        let Some(word) = self.word(block) else { return false };
-        let mut seen = word.load(SeqCst);
-        while !State(seen).is_claimed() && fit(State(seen)) {
-            let claimed = seen | claimant.index << OWNER_SHIFT;
-            match word.compare_exchange_weak(seen, claimed, SeqCst, SeqCst) {
-                Ok(_) => return true,
-                Err(now) => seen = now,
-            }
+        let may_claim = |now: State| !now.is_claimed() && fit(now);
+        if !may_claim(self.state(block)) || self.make_room(block).is_err() {
+            return false;
         }
-        false
+        let Place::Word(word) = self.place(block) else { return false };
+        word.update(|now| may_claim(State(now)).then_some(now | claimant.index << OWNER_SHIFT))
+            .is_some()
     }
 
     /// Makes a block claimed for eviction absent; only then may its bytes be punched out.
     pub fn make_absent(&self, block: u32) {
-        if let Some(word) = self.word(block) {
-            change(word, |now| (now | ABSENT).wrapping_add(COUNT_ONE));
+        if let Place::Word(word) = self.place(block) {
+            word.update(|now| Some((now | ABSENT).wrapping_add(COUNT_ONE)));
         }
     }
 
@@ -464,30 +335,23 @@ impl Map {
     }
 
     fn release(&self, block: u32, then: impl Fn(u32) -> u32) {
-        let Some(word) = self.word(block) else { return };
-        let before = change(word, |now| then(now) & !(OWNER | WRITING | WAITERS));
-        if before & WAITERS != 0 {
-            sys::futex_wake_all(word);
+        if let Place::Word(word) = self.place(block) {
+            release(word, then);
         }
     }
 
     /// Undoes a claim of a dead owner. What it was writing may be torn, so it is absent from now
     /// on and comes back from storage: the dead process's server restarts and replays its log.
     pub(crate) fn undo_claim(&self, block: u32, owner: u32) {
-        let Some(word) = self.word(block) else { return };
-        let mut seen = word.load(SeqCst);
-        while State(seen).owner() == owner {
+        let (Place::Word(word) | Place::Page(word)) = self.place(block) else { return };
+        let undone = word.update(|seen| {
             let torn = seen & WRITING != 0 && seen & ABSENT == 0;
             let count = if torn { COUNT_ONE } else { 0 };
-            let undone =
-                (seen & !(OWNER | WRITING | WAITERS) | u32::from(torn)).wrapping_add(count);
-            match word.compare_exchange_weak(seen, undone, SeqCst, SeqCst) {
-                Ok(_) => {
-                    sys::futex_wake_all(word);
-                    return;
-                }
-                Err(now) => seen = now,
-            }
+            let undone = seen & !(OWNER | WRITING | WAITERS) | u32::from(torn);
+            (State(seen).owner() == owner).then_some(undone.wrapping_add(count))
+        });
+        if undone.is_some() {
+            word.wake_all();
         }
     }
 
@@ -504,70 +368,39 @@ impl Map {
     }
 
     fn clear(&self, block: u32, mark: u32) -> State {
-        // Nothing is written where nothing is: it may be a hole in the file.
-        let marked = self.word(block).filter(|word| word.load(SeqCst) != 0);
-        State(marked.map_or(0, |word| word.fetch_and(!mark, SeqCst)))
-    }
-}
-
-/// Applies a change to a word and returns what it was before.
-fn change(word: &AtomicU32, then: impl Fn(u32) -> u32) -> u32 {
-    let mut seen = word.load(SeqCst);
-    loop {
-        match word.compare_exchange_weak(seen, then(seen), SeqCst, SeqCst) {
-            Ok(before) => return before,
-            Err(now) => seen = now,
+        match self.place(block) {
+            // Nothing is written where nothing is: it may be a hole in the file.
+            Place::Word(word) if word.load() != 0 => State(word.clear(mark)),
+            place => place.state(),
         }
     }
 }
 
-/// Writes the header and the words of so many absent blocks into a new map file. By plain writes: a
-/// first write through a mapping costs ten times as much, and an opening makes a thousand maps.
-fn write_new(fd: i32, absent: u32) -> Result<(), i32> {
-    const WORDS: usize = 1024;
-    let mut buffer = [0u8; HEADER_BYTES + WORDS * 4];
-    let (header, words) = buffer.split_at_mut(HEADER_BYTES);
-    for (place, byte) in header.iter_mut().zip(MAGIC) {
-        *place = *byte;
-    }
-    let allocated = (HEADER_BYTES + absent as usize * 4).next_multiple_of(PAGE_BYTES) as u32;
-    for (place, byte) in header.iter_mut().skip(ALLOCATED_AT).zip(allocated.to_ne_bytes()) {
-        *place = byte;
-    }
-    for word in words.chunks_exact_mut(4) {
-        word.copy_from_slice(&ABSENT.to_ne_bytes());
-    }
-    let mut left = absent as usize;
-    let mut from = 0; // the header goes with the first words
-    loop {
-        let count = left.min(WORDS);
-        // Whole pages: a file system with smaller blocks would leave a hole in the last one.
-        let end = HEADER_BYTES + count * 4;
-        buffer.get_mut(end..).unwrap_or_default().fill(0);
-        let bytes = buffer.get(from..end.next_multiple_of(PAGE_BYTES)).unwrap_or(&[]);
-        if sys::write(fd, bytes)? != bytes.len() {
-            return Err(libc::ENOSPC);
-        }
-        left -= count;
-        from = HEADER_BYTES;
-        if left == 0 {
-            return Ok(());
-        }
+/// Splits a range where the map's pages end.
+fn by_page(blocks: Range<u32>) -> impl Iterator<Item = Range<u32>> {
+    let pages = blocks.start / PAGE_BLOCKS..blocks.end.div_ceil(PAGE_BLOCKS);
+    let run = move |page: u32| {
+        let start = page * PAGE_BLOCKS;
+        blocks.start.max(start)..blocks.end.min(start.saturating_add(PAGE_BLOCKS))
+    };
+    pages.map(run).filter(|run| !run.is_empty())
+}
+
+fn release(word: Word<'_>, then: impl Fn(u32) -> u32) {
+    let before = word.update(|now| Some(then(now) & !(OWNER | WRITING | WAITERS)));
+    if before.is_some_and(|before| before & WAITERS != 0) {
+        word.wake_all();
     }
 }
 
-fn wait_once(word: &AtomicU32, seen: u32, claimant: Claimant<'_>) {
+fn wait_once(word: Word<'_>, seen: u32, claimant: Claimant<'_>) {
     let waiting = seen | WAITERS;
-    if seen != waiting && word.compare_exchange(seen, waiting, SeqCst, SeqCst).is_err() {
+    if seen != waiting && !word.replace(seen, waiting) {
         return;
     }
-    sys::futex_wait(word, waiting, PATIENCE_MILLISECONDS);
-    let now = State(word.load(SeqCst));
+    word.wait(waiting, PATIENCE_MILLISECONDS);
+    let now = State(word.load());
     if now.is_claimed() && now.owner() == State(seen).owner() {
         claimant.undo_if_dead(now.owner());
     }
-}
-
-fn terminated(path: &PathText) -> Result<&std::ffi::CStr, i32> {
-    path.as_c_str().ok_or(libc::ENAMETOOLONG)
 }

@@ -15,6 +15,7 @@ use seam::sys::Mapping;
 use seam::{Board, Claimant, Instance, Map, Mode, SegmentName, slot};
 
 const BLOCKS: u32 = 8;
+const SEGMENT: u32 = seam::BLOCKS_PER_SEGMENT;
 const BLOCK: usize = 8192;
 const NAME: SegmentName =
     SegmentName { tablespace: 1663, database: 5, relation: 16384, fork: 0, segment: 0 };
@@ -35,7 +36,7 @@ impl World {
         std::fs::create_dir_all(directory.join("pgdata/base/5")).expect("scratch");
         let place = instance(directory);
         Board::create(place, Mode::Write, 16 << 20).expect("board");
-        Map::create_absent(place, &NAME, if absent { BLOCKS } else { 0 }).expect("map");
+        Map::lay_out_absent(place, &NAME, if absent { SEGMENT } else { 0 }).expect("map");
         let data = File::create(place.data(&NAME).as_str()).expect("data file");
         data.set_len(u64::from(BLOCKS) * BLOCK as u64).expect("sparse");
         let truth = File::create(directory.join("truth")).expect("truth");
@@ -374,5 +375,67 @@ fn what_a_truncated_file_grows_by_is_present() {
     assert!(!world.map.claim_fill(5, seen, claimant), "a late fill must not make the file grow");
     seam::access::discard(&world.map, &NAME, claimant, 0..4, || false);
     assert!(world.map.state(3).is_absent(), "the truncation failed: nothing has changed");
+    std::fs::remove_dir_all(&directory).expect("scratch");
+}
+
+fn map_bytes(world: &World) -> u64 {
+    let map = std::fs::metadata(world.instance.map(&NAME).as_str()).expect("a map");
+    std::os::unix::fs::MetadataExt::blocks(&map) * 512
+}
+
+#[test]
+fn a_map_takes_space_only_where_it_is_used() {
+    let directory = scratch("sparse");
+    let world = World::make(&directory, true);
+    let claimant = world.claimant();
+    assert!((0..SEGMENT).all(|block| world.map.state(block).is_absent()));
+    assert_eq!(world.map.present(0..SEGMENT).count(), 0);
+    // A tmpfs allocates the header when it is read.
+    assert!(map_bytes(&world) <= 4096);
+
+    world.write(3, 1, claimant);
+    let present: Vec<u32> = world.map.present(0..SEGMENT).map(|(block, _)| block).collect();
+    assert_eq!(present, [3]);
+    assert_eq!(map_bytes(&world), 2 * 4096);
+
+    let (late, kept) = (world.map.state(70_000), 1500);
+    seam::access::discard(&world.map, &NAME, claimant, kept..SEGMENT, || {
+        assert!(world.map.state(70_000).is_claimed());
+        assert!(!world.map.claim_fill(70_000, late, claimant));
+        false
+    });
+    assert_eq!(world.map.state(70_000), late, "the truncation failed");
+    seam::access::discard(&world.map, &NAME, claimant, kept..SEGMENT, || true);
+    assert!(!world.map.claim_fill(70_000, late, claimant), "a late fill");
+    assert!((4..kept).all(|block| world.map.state(block).is_absent()));
+    assert!((kept..SEGMENT).all(|block| world.map.is_untouched(block)));
+    assert_eq!(map_bytes(&world), 3 * 4096);
+
+    assert!(world.map.claim_evict(70_000, claimant));
+    world.map.make_absent(70_000);
+    world.map.release_unchanged(70_000);
+    assert!(world.map.state(70_000).is_absent() && !world.map.state(70_001).is_absent());
+    assert!(!world.map.claim_fill(70_000, late, claimant), "the page is older than the file");
+    std::fs::remove_dir_all(&directory).expect("scratch");
+}
+
+#[test]
+fn a_file_of_any_length_begins_absent_and_grows_present() {
+    let directory = scratch("lengths");
+    let world = World::make(&directory, false);
+    for blocks in [0, 1, 1023, 1024, 1025, 2048, 70_000, SEGMENT - 1, SEGMENT] {
+        let name = SegmentName { relation: 20_000 + blocks, ..NAME };
+        Map::lay_out_absent(world.instance, &name, blocks).expect("laid out");
+        let file = std::fs::metadata(world.instance.map(&name).as_str()).expect("a map");
+        assert!(std::os::unix::fs::MetadataExt::blocks(&file) * 512 <= 2 * 4096);
+        let map = Map::open(world.instance, &name).expect("opened").expect("exists");
+        for has_room in [false, true] {
+            let present = map.present(0..SEGMENT).map(|(block, _)| block);
+            assert!(present.eq(blocks..SEGMENT), "{blocks} blocks, with room: {has_room}");
+            map.make_room_for(0..SEGMENT).expect("room");
+        }
+        let reused = Map::for_new_file(world.instance, &name, world.claimant()).expect("emptied");
+        assert!((0..SEGMENT).all(|block| reused.is_untouched(block)));
+    }
     std::fs::remove_dir_all(&directory).expect("scratch");
 }

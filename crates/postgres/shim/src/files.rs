@@ -203,6 +203,10 @@ fn remove_relation(name: &SegmentName, unlink: impl FnOnce() -> c_int) -> c_int 
         bytes.map(|bytes| u32::try_from(bytes.div_ceil(BLOCK_BYTES)).unwrap_or(u32::MAX))
     });
     let blocks = blocks.unwrap_or(0).min(seam::BLOCKS_PER_SEGMENT);
+    let prepare = || space::with_room(|| map.make_room_to_discard(0..blocks));
+    if let Err(errno) = process::quietly(prepare) {
+        return failed(errno);
+    }
     let mut outcome = (-1, 0);
     seam::access::discard(&map, name, claimant, 0..blocks, || {
         outcome = (unlink(), sys::errno());

@@ -3,7 +3,7 @@
 use seam::access::{self, Extent};
 use seam::{BLOCK_BYTES, Map, Page, SegmentName, State, sys};
 
-use crate::{driver, process, raw, replay, reserve};
+use crate::{driver, process, raw, replay, reserve, space};
 
 /// Most blocks that one `posix_fadvise` asks the driver for.
 const PREFETCH_BLOCKS: u32 = 1024;
@@ -107,12 +107,9 @@ pub fn write(
     let ready = || {
         let board = process::board()?;
         reserve::admit(fd, name, piece.offset.saturating_add(piece.bytes))?;
-        let blocks = (0..piece.count()).map(|at| piece.first() + at);
-        let mut grown = 0;
-        for block in blocks.filter(|block| map.is_untouched(*block)) {
-            map.make_room(block)?;
-            grown += 1;
-        }
+        let blocks = piece.first()..piece.first() + piece.count();
+        map.make_room_for(blocks.clone())?;
+        let grown = blocks.filter(|block| map.is_untouched(*block)).count() as u64;
         if grown > 0 {
             board.count_grown(grown);
         }
@@ -154,6 +151,7 @@ pub fn truncate(fd: i32, map: &Map, name: &SegmentName, bytes: i64) -> i32 {
             |blocks: u64| u32::try_from(blocks).unwrap_or(u32::MAX).min(seam::BLOCKS_PER_SEGMENT);
         let old = block(old.div_ceil(BLOCK_BYTES));
         map.make_room_for(old..block(kept))?;
+        space::with_room(|| map.make_room_to_discard(block(kept)..old))?;
         Ok((block(kept), old, process::claimant()?))
     });
     let (kept, old, claimant) = match prepared {

@@ -7,11 +7,11 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, Thread};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use registry::{
-    Client, HeartbeatAnswer, HeartbeatWithReplay, Hold, InstanceHeartbeat, InstanceRole, Order,
-    ProblemCode, ReplayReport, StartObstacle, VolumeInfo, WriterSeen,
+    Client, Difference, HeartbeatAnswer, HeartbeatWithReplay, Hold, InstanceHeartbeat,
+    InstanceRole, Order, ProblemCode, ReplayReport, StartObstacle, VolumeInfo, WriterSeen,
 };
 use types::{Lsn, VolumeId};
 
@@ -42,6 +42,7 @@ pub struct ReplicaHeartbeat<P> {
     meter: Mutex<HoldMeter>,
     /// The engine's last report on its replay, and when that was made.
     replay: Mutex<Option<(ReplayReport, Instant)>>,
+    difference: Mutex<Option<Difference>>,
     watchdog: Arc<Watchdog>,
     /// Why the control plane hears it no more, or the watchdog has given it up.
     refused: Mutex<Option<String>>,
@@ -121,6 +122,7 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             steps: Mutex::default(),
             meter: Mutex::default(),
             replay: Mutex::default(),
+            difference: Mutex::default(),
             watchdog: Arc::default(),
             refused: Mutex::default(),
             set_aside: AtomicBool::new(false),
@@ -153,15 +155,46 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
         *lock(&self.replay) = Some((report, Instant::now()));
     }
 
+    /// Reports that there is no server, and why. It holds no page version meanwhile, and can be promoted.
+    #[doc(hidden)]
+    pub fn wait_for_start(&self, obstacle: StartObstacle) {
+        *lock(&self.following) = None;
+        *lock(&self.steps) = Steps::default();
+        self.set(|beat| {
+            "idle".clone_into(&mut beat.state);
+            (beat.pid, beat.lag_ms, beat.reads_from) = (None, None, None);
+        });
+        self.report_start(Some(obstacle));
+    }
+
     /// Works out the hold of a server that accepts queries, and reports it. The caller has to end one that is
     /// exceeded, and to call this every few seconds at least.
     #[doc(hidden)]
     pub fn measure_hold(&self, seen: &Observation) -> Hold {
-        let (mut report, now) = (ReplayReport::default(), Instant::now());
-        let hold = lock(&self.meter).measure(seen, now);
-        report.hold = Some(hold.clone());
-        *lock(&self.replay) = Some((report, now));
+        let hold = lock(&self.meter).measure(seen, Instant::now());
+        self.report_hold(hold.clone());
         hold
+    }
+
+    /// The log and the space that a server holds which reads as of `pin`. `oldest` is the earliest pin in use.
+    #[doc(hidden)]
+    pub fn measure_pin(&self, oldest: Lsn, pin: Lsn, durable: Lsn) -> Hold {
+        lock(&self.meter).measure_pin(oldest, pin, durable)
+    }
+
+    /// The caller has to keep to the hold's limits, and to call this every few seconds at least.
+    #[doc(hidden)]
+    pub fn report_hold(&self, hold: Hold) {
+        let mut report = ReplayReport::default();
+        report.hold = Some(hold);
+        *lock(&self.replay) = Some((report, Instant::now()));
+    }
+
+    /// Reports that the server has just been found to have other rows than the writer in this table.
+    #[doc(hidden)]
+    pub fn report_difference(&self, table: String) {
+        let found = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        *lock(&self.difference) = Some(Difference { table, found });
     }
 
     /// The hold as last measured.
@@ -172,7 +205,8 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
     }
 
     fn replay(&self) -> Option<ReplayReport> {
-        let (report, made) = lock(&self.replay).clone()?;
+        let (mut report, made) = lock(&self.replay).clone()?;
+        report.difference.clone_from(&lock(&self.difference));
         (made.elapsed() < REPORT_LASTS).then_some(report)
     }
 
@@ -265,7 +299,10 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             Err(error) => return tracing::debug!(%error, "no heartbeat"),
         };
         self.watchdog.note_answer();
-        if let Some(space) = space {
+        if let Some(mut space) = space {
+            // A secondary region has no writer, and a server with a pin knows the volume's end.
+            let has_pin = following.as_ref().is_some_and(|following| following.pin().is_some());
+            space.durable = space.durable.or(replayed.filter(|_| has_pin));
             lock(&self.meter).note(space, Instant::now());
         }
         lock(&self.beat).epoch = answer.epoch;

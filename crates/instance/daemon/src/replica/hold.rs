@@ -96,9 +96,7 @@ impl HoldMeter {
 
     /// The hold of a server in this state.
     pub(crate) fn measure(&mut self, seen: &Observation, now: Instant) -> Hold {
-        while self.samples.get(1).is_some_and(|next| next.durable <= seen.replayed) {
-            self.samples.pop_front();
-        }
+        self.forget_before(seen.replayed);
         let oldest = self.samples.iter().find(|sample| sample.durable > seen.replayed);
         let age = oldest.map_or(Duration::ZERO, |sample| now.saturating_duration_since(sample.at));
         let end = self.samples.back().map_or(Lsn::ZERO, |sample| sample.durable).max(seen.received);
@@ -108,7 +106,7 @@ impl HoldMeter {
         hold.behind_bytes = end.0.saturating_sub(seen.replayed.0);
         (hold.replay, hold.disk_free_bytes) = (seen.replay, seen.disk_free_bytes);
         (hold.limit_seconds, hold.limit_percent) = (seen.limit_seconds, seen.limit_percent);
-        self.add_storage_cost(&mut hold);
+        self.add_storage_cost(&mut hold, seen.replayed);
         let is_losing = self.follow_ending(&mut hold, now);
         let is_excused = age.is_zero() || hold.is_held_up();
         let before = self.progress.filter(|(at, _)| *at == seen.replayed && !is_excused);
@@ -119,11 +117,28 @@ impl HoldMeter {
         hold
     }
 
-    fn add_storage_cost(&self, hold: &mut Hold) {
+    /// The log and the space that a fixed position holds. No position before `oldest` is asked for again.
+    pub(crate) fn measure_pin(&mut self, oldest: Lsn, pin: Lsn, durable: Lsn) -> Hold {
+        self.forget_before(oldest);
+        let mut hold = Hold::default();
+        hold.behind_bytes = durable.0.saturating_sub(pin.0);
+        self.add_storage_cost(&mut hold, pin);
+        hold
+    }
+
+    fn forget_before(&mut self, position: Lsn) {
+        while self.samples.get(1).is_some_and(|next| next.durable <= position) {
+            self.samples.pop_front();
+        }
+    }
+
+    fn add_storage_cost(&self, hold: &mut Hold, since: Lsn) {
+        let first =
+            self.samples.partition_point(|sample| sample.durable <= since).saturating_sub(1);
         let growth_max = hold.behind_bytes.saturating_mul(GROWTH_PER_LOG_MAX);
         let growth = |now: &NodeSpace| {
             // A node that has joined since counts from its first sample.
-            let mut history = self.samples.iter().flat_map(|sample| &sample.nodes);
+            let mut history = self.samples.range(first..).flat_map(|sample| &sample.nodes);
             let before = history.find(|before| before.node == now.node).unwrap_or(now);
             now.stored_bytes.saturating_sub(before.stored_bytes).min(growth_max)
         };
@@ -218,6 +233,16 @@ mod tests {
         assert_eq!(run.pass(110, 11.0).exceeded, None);
         let hold = run.pass(1_000, 11.0);
         assert_eq!((hold.behind_ms, hold.behind_bytes, hold.node_bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn each_pin_costs_the_growth_since_it() {
+        let mut run = Run::new(1000, 90);
+        run.pass(100, 0.0);
+        for (pin, cost) in [(70, 30), (10, 90)] {
+            let hold = run.meter.measure_pin(Lsn(10 * MB), Lsn(pin * MB), Lsn(100 * MB));
+            assert_eq!((hold.behind_bytes, hold.node_bytes), (cost * MB, cost * MB));
+        }
     }
 
     #[test]

@@ -1,10 +1,14 @@
 //! Where new extents go, and when a volume needs another group. Pure.
 //!
-//! Space that was freed in any group is used again before a group is added (D26).
+//! Space that was freed in any group is used again before a group is added (D26). On a large fleet, a large volume
+//! fills several groups in turn (D340).
 
 use std::collections::BTreeMap;
 
-use types::GroupId;
+use types::{COPIES, GroupId, VOLUME_GROUPS_MAX};
+
+/// The most groups that are filled in turn.
+const OPEN_MAX: usize = 8;
 
 /// Places extents in groups, given the sizes of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,19 +26,57 @@ impl ExtentAllocator {
         if left < self.extent.min(self.group / 4).max(1) { 0 } else { left }
     }
 
+    /// How many groups are filled in turn, if the volume is on so many nodes and has so many pages.
+    fn open_groups(self, nodes: usize, pages: u64) -> usize {
+        let by_size =
+            usize::try_from(pages / self.group.max(1)).unwrap_or(OPEN_MAX).saturating_add(1);
+        ((nodes + COPIES / 3) / COPIES).clamp(1, OPEN_MAX).min(by_size)
+    }
+
     /// Where the next extent goes: to the newest group with room. When none has, the newest takes it
     /// until another is there.
     #[must_use]
     pub fn place(self, filled: &BTreeMap<GroupId, u64>) -> GroupId {
-        let with_room = filled.iter().rev().find(|(_, pages)| self.left(**pages) > 0);
-        with_room.or(filled.last_key_value()).map_or(GroupId(0), |(group, _)| *group)
+        self.place_on(COPIES, filled)
+    }
+
+    /// The same for a volume on so many nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn place_on(self, nodes: usize, filled: &BTreeMap<GroupId, u64>) -> GroupId {
+        let pages: u64 = filled.values().sum();
+        let with_room = filled.iter().rev().filter(|(_, pages)| self.left(**pages) > 0);
+        let open: Vec<_> = with_room.take(self.open_groups(nodes, pages)).collect();
+        let turn = (pages / self.extent.max(1)).checked_rem(open.len() as u64);
+        let chosen = turn.map(|turn| open[turn as usize]).or(filled.last_key_value());
+        chosen.map_or(GroupId(0), |(group, _)| *group)
     }
 
     /// Whether the groups together have so little room that the next one should be made.
     #[must_use]
     pub fn wants_group(self, filled: &BTreeMap<GroupId, u64>) -> bool {
-        let left: u64 = filled.values().map(|pages| self.left(*pages)).sum();
-        !filled.is_empty() && left < (self.group / 4).max(1)
+        self.wants_group_on(COPIES, filled)
+    }
+
+    /// The same for a volume on so many nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wants_group_on(self, nodes: usize, filled: &BTreeMap<GroupId, u64>) -> bool {
+        // It is asked many times a second, so both sums end as soon as they are large enough.
+        let (mut pages, enough) = (0, self.group.saturating_mul(OPEN_MAX as u64));
+        for filled in filled.values().rev() {
+            pages += filled;
+            if pages >= enough {
+                break;
+            }
+        }
+        let (open, mut room) = (self.open_groups(nodes, pages), 0);
+        let left = filled.values().rev().map(|pages| self.left(*pages)).filter(|left| *left > 0);
+        let is_short = !left.zip(1..).any(|(left, groups)| {
+            room += left;
+            room >= (self.group / 4).max(1) && groups >= open
+        });
+        is_short && (1..VOLUME_GROUPS_MAX as usize).contains(&filled.len())
     }
 }
 
@@ -64,6 +106,35 @@ mod tests {
             let allocator = ExtentAllocator { group: 1024, extent: 128 };
             assert_eq!(allocator.place(&groups), GroupId(place), "{filled:?}");
             assert_eq!(allocator.wants_group(&groups), wants, "{filled:?}");
+        }
+    }
+
+    /// The groups of the extents of one table, in order.
+    fn load(nodes: usize, extents: usize) -> Vec<u32> {
+        let allocator = ExtentAllocator { group: 1024, extent: 128 };
+        let mut filled = BTreeMap::from([(GroupId(0), 0)]);
+        let extent = |_| {
+            while allocator.wants_group_on(nodes, &filled) {
+                filled.insert(GroupId(filled.len() as u32), 0);
+            }
+            let group = allocator.place_on(nodes, &filled);
+            *filled.entry(group).or_default() += 128;
+            assert!(filled[&group] <= 1024);
+            group.0
+        };
+        (0..extents).map(extent).collect()
+    }
+
+    #[test]
+    fn a_load_uses_as_many_groups_at_once_as_its_nodes_and_its_size_allow() {
+        for (nodes, at_once) in [(6, 1), (7, 1), (12, 2), (24, 4), (300, 8)] {
+            let placed = load(nodes, 800);
+            let distinct = |run: &[u32]| std::collections::BTreeSet::from_iter(run).len();
+            let runs = placed[400..].chunks(at_once).map(distinct).sum::<usize>();
+            assert!(runs >= 400 * 3 / 4, "{nodes} nodes: {placed:?}");
+            assert!(placed.iter().all(|group| (*group as usize) < 100 + at_once));
+            assert!(distinct(&placed[..8]) <= 2, "a small volume stays on few nodes");
+            assert_eq!(at_once == 1, placed.is_sorted());
         }
     }
 

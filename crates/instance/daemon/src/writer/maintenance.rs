@@ -94,6 +94,9 @@ pub trait Writer: Sync {
     fn set_limit(&self, bytes: Option<u64>);
     /// Makes the server refuse, or allow again, whatever would make the volume larger.
     fn set_full(&self, is_full: bool);
+    /// Notes on how many nodes the volume is.
+    #[doc(hidden)]
+    fn set_nodes(&self, _count: usize) {}
     /// Whether the groups are filling up.
     fn wants_group(&self) -> bool;
     /// Whether pages can be placed in this group yet.
@@ -134,7 +137,8 @@ pub fn heartbeat(writer: &impl Writer) {
 
 fn watched_heartbeat(writer: &impl Writer, watchdog: Option<&Watchdog>) {
     let Parts { control, state, news, retire, .. } = writer.parts();
-    let (described, positions, epoch) = (writer.describe(), state.positions(), state.epoch().0);
+    let (described, positions, epoch) =
+        (writer.describe(), state.volume_positions(), state.epoch().0);
     let beat = InstanceHeartbeat {
         epoch,
         vcl: Some(positions.vcl),
@@ -191,15 +195,16 @@ fn hold_back(state: &VolumeState, answer: Option<&HeartbeatAnswer>, durable: Lsn
 
 /// Learns new groups, new members, and where nodes are now.
 fn refresh(writer: &impl Writer, newest_geometry: u64) -> bool {
-    let Parts { control, state, geometry_epoch, memberships, .. } = writer.parts();
-    let info = match control.volume(state.volume()) {
-        Ok(info) => info,
+    let Parts { control, state, geometry_epoch, memberships, news, .. } = writer.parts();
+    // Only the groups that have changed since the news that were last acted on.
+    let info = match control.volume_changes(state.volume(), Some(news.load(Ordering::SeqCst))) {
+        Ok(changes) => changes.volume.volume,
         Err(error) => {
             tracing::debug!(%error, "cannot refresh the volume's members");
             return false;
         }
     };
-    writer.set_limit(info.limit_bytes);
+    writer.set_limit(Some(types::size_limit(info.limit_bytes, info.group_bytes)));
     for member in info.groups.iter().flat_map(GroupInfo::holders) {
         if state.set_address(member.node, &member.address) {
             writer.order(Command::Address(member.node, member.address.clone()));
@@ -242,6 +247,7 @@ fn enforce_limit(writer: &impl Writer) {
 
 /// Asks for the next group in good time.
 fn grow(writer: &impl Writer) {
+    writer.set_nodes(writer.parts().state.node_count());
     if !writer.wants_group() {
         return;
     }

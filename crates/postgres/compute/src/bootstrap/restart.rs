@@ -27,8 +27,8 @@ use crate::server::attachment::Attachment;
 use crate::server::files::replace_durably;
 
 const MARKER: &str = "clean_stop.json";
-/// Changes when a directory of an earlier version must not be reused.
-const FORMAT: u32 = 1;
+/// Format 2 may have sparse presence maps, which earlier versions cannot open.
+const FORMAT: u32 = 2;
 
 /// Directories that must be exactly as the server left them. Logs and settings may change.
 const COMPARED: &[&str] = &[
@@ -109,7 +109,7 @@ impl CleanStop {
     fn load(dir: &Path) -> Option<CleanStop> {
         let stored = || serde_json::from_slice(&fs::read(dir.join(MARKER)).ok()?).ok();
         let stop = retired().clone().or_else(stored)?;
-        (stop.format == FORMAT && stop.directory == dir).then_some(stop)
+        ((1..=FORMAT).contains(&stop.format) && stop.directory == dir).then_some(stop)
     }
 
     /// If the directory is as a clean stop on another volume left it: that volume's id, and the control file.

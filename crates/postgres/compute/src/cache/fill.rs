@@ -275,9 +275,14 @@ impl Filler {
         blocks: Range<u32>,
         stream: &Stream,
     ) {
-        if let Ok(Some(local)) = self.open(name) {
-            self.fetch_once(&local, blocks, &self.stats.prefetched, Some(stream));
-        }
+        let Ok(Some(local)) = self.open(name) else {
+            stream.dequeue(name, &blocks);
+            return;
+        };
+        // Lazy, so that the chunk leaves the queue under the lock that puts it in flight.
+        let blocks =
+            std::iter::once(blocks).filter(|blocks| stream.dequeue(name, blocks)).flatten();
+        self.fetch_once(&local, blocks, &self.stats.prefetched, Some(stream));
     }
 
     /// Fetches `wanted` for such a scan, and returns whether the `missed` ones among them are present or in the ring.
@@ -288,6 +293,8 @@ impl Filler {
         stream: &Stream,
     ) -> bool {
         self.misses.fetch_add(1, SeqCst);
+        // A later fetch from the queue would pass for a repeated miss, and be cached.
+        stream.dequeue(&local.name, &wanted);
         for chunk in read_ahead::chunks(within_file(wanted)) {
             self.fetch_once(local, chunk, &self.stats.demanded, Some(stream));
         }

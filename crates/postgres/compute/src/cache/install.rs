@@ -22,6 +22,7 @@ pub(super) fn install(
         let what = format!("a page of {} bytes", page.len());
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     }
+    local.map.make_room_for(*first..last + 1).map_err(io::Error::from_raw_os_error)?;
     // Waiting comes first, while no claim is held. A block that is claimed again by then is left to its owner.
     seen.iter().for_each(|(block, _)| local.map.wait_unclaimed(*block, claimant));
     claimant.publish(&local.name, *first, last - first + 1);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use seam::{Claimant, SegmentName, SharedBoard, State};
 
 use crate::cache::local::{BLOCK, Local};
-use crate::disk;
+use crate::disk::{self, shortage};
 
 /// 256 MB.
 const BLOCKS_MAX: usize = 32_768;
@@ -82,6 +82,11 @@ impl Overflow {
         page: &Bytes,
         claimant: Claimant<'_>,
     ) -> io::Result<()> {
+        let make_room = || local.map.make_room(block).map_err(io::Error::from_raw_os_error);
+        make_room().or_else(|error| match shortage::make_room(BLOCK as u64) {
+            true => make_room(),
+            false => Err(error),
+        })?;
         claimant.publish(&local.name, block, 1);
         local.map.claim_write(block, claimant);
         let written = local.write(block, page);

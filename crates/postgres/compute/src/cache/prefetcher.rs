@@ -42,10 +42,18 @@ impl Prefetcher {
 
     /// Has blocks fetched in the background. With a stream, those that a full cache does not take go to the ring.
     pub(super) fn request(&self, name: &SegmentName, blocks: Range<u32>, stream: Option<&Stream>) {
-        let mut chunks = read_ahead::chunks(blocks.start..blocks.end.min(seam::BLOCKS_PER_SEGMENT));
-        let job = |blocks| Job { name: *name, blocks, stream: stream.cloned() };
-        if chunks.any(|chunk| self.0.try_send(job(chunk)).is_err()) {
-            tracing::trace!("read-ahead dropped");
+        for chunk in read_ahead::chunks(blocks.start..blocks.end.min(seam::BLOCKS_PER_SEGMENT)) {
+            if let Some(stream) = stream {
+                stream.enqueue(name, chunk.clone());
+            }
+            let job = Job { name: *name, blocks: chunk.clone(), stream: stream.cloned() };
+            if self.0.try_send(job).is_err() {
+                tracing::trace!("read-ahead dropped");
+                if let Some(stream) = stream {
+                    stream.dequeue(name, &chunk);
+                }
+                return;
+            }
         }
     }
 

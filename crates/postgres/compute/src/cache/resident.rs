@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 
 use eviction::{Blocks, Files};
 use seam::{Instance, SegmentName};
@@ -55,7 +56,6 @@ pub(super) fn measure(
     instance: &Instance,
     names: &[SegmentName],
 ) -> io::Result<(u64, Vec<Preallocated>)> {
-    use std::os::unix::fs::MetadataExt as _;
     let (mut bytes, mut preallocated) = (0, Vec::new());
     let may_preallocate = preallocation::is_possible(instance);
     for name in names {
@@ -93,16 +93,18 @@ impl Files for Segments<'_> {
     }
 
     fn open(&self, name: &SegmentName) -> io::Result<Option<Local>> {
-        if may_go(self.0, name) { Local::open(self.0, name) } else { Ok(None) }
+        // Most files of a large volume hold nothing, which one system call tells.
+        let data = fs::metadata(self.0.data(name).as_str());
+        let is_empty = data.is_ok_and(|file| file.blocks() == 0);
+        if !is_empty && may_go(self.0, name) { Local::open(self.0, name) } else { Ok(None) }
     }
 }
 
 impl Blocks for Local {
     fn cached(&self, first: u32) -> io::Result<impl Iterator<Item = (u32, bool)>> {
-        Ok((first..self.blocks()?).filter_map(move |block| {
-            let state = self.map.state(block);
-            (!state.is_absent() && !state.is_claimed()).then(|| (block, state.is_referenced()))
-        }))
+        let present = self.map.present(first..self.blocks()?);
+        let unclaimed = present.filter(|(_, state)| !state.is_claimed());
+        Ok(unclaimed.map(|(block, state)| (block, state.is_referenced())))
     }
 
     fn clear_used(&self, block: u32) {

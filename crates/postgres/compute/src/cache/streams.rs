@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use seam::area::OwnedArea;
 use seam::ring::{CHUNK_BLOCKS, ENTRIES, Ring};
-use seam::{Page, State};
+use seam::{Page, SegmentName, State};
 
 use crate::cache::local::{BLOCK, Local};
 
@@ -38,7 +39,11 @@ pub(super) struct Streams {
 pub(super) struct Stream {
     streams: Arc<Streams>,
     owner: u64,
+    queued: Arc<Mutex<Vec<Chunk>>>,
 }
+
+/// A chunk, or part of one, that waits to be read ahead.
+type Chunk = (SegmentName, Range<u32>);
 
 impl Streams {
     pub(super) fn new(area: Arc<OwnedArea>) -> Arc<Streams> {
@@ -47,7 +52,7 @@ impl Streams {
 
     /// `owner` tells the connection from all others.
     pub(super) fn stream(self: &Arc<Streams>, owner: u64) -> Stream {
-        Stream { streams: Arc::clone(self), owner }
+        Stream { streams: Arc::clone(self), owner, queued: Arc::default() }
     }
 
     fn ring(&self) -> &Ring {
@@ -75,6 +80,25 @@ impl Streams {
 }
 
 impl Stream {
+    fn queued(&self) -> MutexGuard<'_, Vec<Chunk>> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that these blocks wait to be read ahead.
+    pub(super) fn enqueue(&self, name: &SegmentName, blocks: Range<u32>) {
+        self.queued().push((*name, blocks));
+    }
+
+    /// Takes over the fetching of the waiting chunks that overlap `blocks`. Returns whether there were any.
+    pub(super) fn dequeue(&self, name: &SegmentName, blocks: &Range<u32>) -> bool {
+        let mut queued = self.queued();
+        let before = queued.len();
+        queued.retain(|(file, its)| {
+            file != name || its.end <= blocks.start || blocks.end <= its.start
+        });
+        queued.len() < before
+    }
+
     pub(super) fn has(&self, local: &Local, block: u32) -> bool {
         self.streams.ring().has(&local.map, block)
     }

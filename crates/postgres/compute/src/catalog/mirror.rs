@@ -18,6 +18,7 @@ use types::{GroupId, PageKey};
 
 use crate::catalog::changes::{CATALOG, Draft};
 use crate::catalog::extent_map::{ExtentMap, Published};
+use crate::catalog::extents::Extents;
 
 /// Bytes of a block.
 pub const BLOCK_BYTES: u64 = 8192;
@@ -80,7 +81,7 @@ pub struct ForkInfo {
     /// Length in blocks; `None` while only extents have been seen (during a load).
     blocks: Option<u32>,
     /// Group of each extent that was ever written.
-    extents: Vec<Option<GroupId>>,
+    extents: Extents,
 }
 
 /// See the module's description.
@@ -100,6 +101,8 @@ pub struct Catalog {
     filled: BTreeMap<GroupId, u64>,
     /// Their sum.
     pages: u64,
+    /// How many nodes the volume is on, once a writer has said so.
+    nodes: usize,
     /// The volume's log holds, which group 0 stores too. Only a writer loads them.
     pub(crate) holds: protocol::Holds,
     published: Published,
@@ -128,6 +131,7 @@ impl Catalog {
             files: BTreeMap::new(),
             filled: groups.into_iter().map(|group| (group, 0)).collect(),
             pages: 0,
+            nodes: 0,
             holds: protocol::Holds::default(),
             published: Published::default(),
         }
@@ -152,7 +156,7 @@ impl Catalog {
                 if !self.filled.contains_key(&group) {
                     return Err(CatalogError { key: key.encode(), what: "names an unknown group" });
                 }
-                set_extent(self.forks.entry((rel, fork)).or_default(), index as usize, group);
+                self.forks.entry((rel, fork)).or_default().extents.set(index, group);
             }
             Key::Database { tablespace, database } => {
                 self.databases.insert((tablespace, database), value.clone());
@@ -221,8 +225,7 @@ impl Catalog {
     /// The group that holds a block; `None` when no record ever wrote near it (it is zero).
     #[must_use]
     pub fn group_of(&self, rel: Rel, fork: Fork, block: u32) -> Option<GroupId> {
-        let index = (block / self.extent_blocks) as usize;
-        self.forks.get(&(rel, fork))?.extents.get(index).copied().flatten()
+        self.forks.get(&(rel, fork))?.extents.get(block / self.extent_blocks)
     }
 
     /// The existing blocks of this block's extent, and their group. `None` if writing the block would change the catalog.
@@ -234,7 +237,7 @@ impl Catalog {
     ) -> Option<(Range<u32>, GroupId)> {
         let info = self.forks.get(&(rel, fork))?;
         let blocks = info.blocks.filter(|blocks| block < *blocks)?;
-        let group = (*info.extents.get((block / self.extent_blocks) as usize)?)?;
+        let group = info.extents.get(block / self.extent_blocks)?;
         let first = block - block % self.extent_blocks;
         Some((first..blocks.min(first.saturating_add(self.extent_blocks)), group))
     }
@@ -296,14 +299,14 @@ impl Catalog {
         let room = self.allocator();
         let extent_blocks = self.extent_blocks;
         let info = self.forks.entry((rel, fork)).or_default();
-        let index = (block / extent_blocks) as usize;
-        let group = match info.extents.get(index).copied().flatten() {
+        let index = block / extent_blocks;
+        let group = match info.extents.get(index) {
             Some(group) => group,
             None => {
-                let place = room.place(&self.filled);
-                set_extent(info, index, place);
-                self.published.set((rel, fork), &info.extents);
-                let key = Key::Extent(rel, fork, block / extent_blocks);
+                let place = room.place_on(self.nodes, &self.filled);
+                info.extents.set(index, place);
+                self.published.set_one((rel, fork), index, place);
+                let key = Key::Extent(rel, fork, index);
                 draft.put(key, place.0.to_le_bytes().to_vec());
                 // Blocks of the extent below the fork's end, unwritten until now, lie there too.
                 let first = block - block % extent_blocks;
@@ -356,11 +359,11 @@ impl Catalog {
         }
         count((&mut self.filled, &mut self.pages), info, extent_blocks, blocks, old, false);
         let gone = fork_range(Kind::Block, rel, fork, blocks);
-        for group in groups_of(&info.extents, (blocks / extent_blocks) as usize) {
+        for group in info.extents.groups_from(blocks / extent_blocks) {
             draft.delete(group, gone);
         }
         let kept = blocks.div_ceil(extent_blocks);
-        info.extents.truncate(kept as usize);
+        info.extents.truncate(kept);
         self.published.set((rel, fork), &info.extents);
         info.blocks = Some(blocks);
         draft.delete(CATALOG, fork_range(Kind::Extent, rel, fork, kept));
@@ -456,7 +459,17 @@ impl Catalog {
     /// Whether the groups have so little room that the next one should be made.
     #[must_use]
     pub fn wants_group(&self) -> bool {
-        self.allocator().wants_group(&self.filled)
+        self.allocator().wants_group_on(self.nodes, &self.filled)
+    }
+
+    pub(crate) fn nodes(&self) -> usize {
+        self.nodes
+    }
+
+    /// With more nodes, more groups are filled at once (`daemon` D340).
+    #[doc(hidden)]
+    pub fn set_nodes(&mut self, count: usize) {
+        self.nodes = count;
     }
 
     fn allocator(&self) -> ExtentAllocator {
@@ -464,7 +477,9 @@ impl Catalog {
     }
 
     /// Bytes of all pages.
-    pub(crate) fn live_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
         self.pages * BLOCK_BYTES
     }
 
@@ -487,11 +502,11 @@ impl Catalog {
         let mut found = false;
         for name in names {
             let Some(info) = self.forks.remove(&name) else { continue };
-            self.published.set(name, &[]);
+            self.published.set(name, &Extents::default());
             found = true;
             let blocks = info.blocks.unwrap_or(0);
             count((&mut self.filled, &mut self.pages), &info, self.extent_blocks, 0, blocks, false);
-            groups.extend(groups_of(&info.extents, 0));
+            groups.extend(info.extents.groups_from(0));
         }
         groups.sort_unstable();
         groups.dedup();
@@ -500,22 +515,6 @@ impl Catalog {
         }
         groups
     }
-}
-
-fn set_extent(info: &mut ForkInfo, index: usize, group: GroupId) {
-    if info.extents.len() <= index {
-        info.extents.resize(index + 1, None);
-    }
-    if let Some(place) = info.extents.get_mut(index) {
-        *place = Some(group);
-    }
-}
-
-fn groups_of(extents: &[Option<GroupId>], first: usize) -> Vec<GroupId> {
-    let mut groups: Vec<_> = extents.iter().skip(first).copied().flatten().collect();
-    groups.sort_unstable();
-    groups.dedup();
-    groups
 }
 
 /// Adds (or takes away) blocks `from..to` of a fork to its groups' page counts.
@@ -527,18 +526,15 @@ fn count(
     to: u32,
     add: bool,
 ) {
-    let mut at = from;
-    while at < to {
-        let index = at / extent_blocks;
-        let end = to.min(index.saturating_add(1).saturating_mul(extent_blocks));
-        let group = info.extents.get(index as usize).copied().flatten();
-        if let Some(pages) = group.and_then(|group| filled.get_mut(&group)) {
-            let blocks = u64::from(end - at);
+    let Some(last) = (from..to).next_back() else { return };
+    for (index, group) in info.extents.range(from / extent_blocks, last / extent_blocks) {
+        let first = index * extent_blocks;
+        let blocks = u64::from(to.min(first.saturating_add(extent_blocks)) - from.max(first));
+        if let Some(pages) = filled.get_mut(&group) {
             *sum -= *pages;
             *pages = if add { *pages + blocks } else { pages.saturating_sub(blocks) };
             *sum += *pages;
         }
-        at = end;
     }
 }
 

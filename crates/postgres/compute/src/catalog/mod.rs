@@ -1,11 +1,12 @@
 //! The catalog: which relations, databases and small files exist, and in which group each extent lies.
 //!
-//! Reading order: [`changes`], `extent_map`, [`mirror`], `copying`, `dialect`, `large`, [`origins`], [`read`].
+//! Reading order: [`changes`], `extents`, `extent_map`, [`mirror`], `copying`, `dialect`, `large`, [`origins`], [`read`].
 
 pub mod changes;
 mod copying;
 mod dialect;
 pub(crate) mod extent_map;
+mod extents;
 mod large;
 pub mod mirror;
 pub mod origins;

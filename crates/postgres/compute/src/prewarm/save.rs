@@ -80,8 +80,7 @@ fn cached(instance: &Instance) -> io::Result<WorkingSet> {
             continue;
         }
         let Some(local) = Local::open(instance, &name)? else { continue };
-        let states = (0..local.blocks()?).map(|block| (block, local.map.state(block)));
-        let present = states.filter(|(_, state)| !state.is_absent());
+        let present = local.map.present(0..local.blocks()?);
         let (hot, cold): (Vec<_>, Vec<_>) = present.partition(|(_, state)| state.is_referenced());
         used.push(name, hot.into_iter().map(|(block, _)| block));
         others.push(name, cold.into_iter().map(|(block, _)| block));

@@ -181,7 +181,7 @@ impl Archive {
     fn records(&self, start: Lsn, end: Lsn, durable: Lsn) -> anyhow::Result<Vec<LogRecord>> {
         let mut reader = NodeReader::new(self.party.clone(), self.whereabouts.addresses());
         let mut log = LogReader::new(&mut reader, start, |record| begins(record) >= end);
-        for group in self.whereabouts.groups() {
+        for group in self.whereabouts.groups_with_log(&self.party, start) {
             let standing = self.whereabouts.standing_as_of(group, durable);
             log.pull(self.whereabouts.segment(group), &standing.map_err(|why| anyhow!(why))?)?;
         }

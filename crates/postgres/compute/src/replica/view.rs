@@ -32,6 +32,8 @@ pub struct Whereabouts {
     floor: Arc<AtomicU64>,
     standings: Standings,
     members: RwLock<BTreeMap<GroupId, Vec<(NodeId, String)>>>,
+    /// Counts the changes of the members.
+    version: AtomicU64,
 }
 
 impl Whereabouts {
@@ -43,8 +45,9 @@ impl Whereabouts {
         floor: Arc<AtomicU64>,
         party: Party,
     ) -> Whereabouts {
-        let (standings, members) = (Standings::new(party), RwLock::default());
-        let whereabouts = Whereabouts { volume: volume.id, board, floor, standings, members };
+        let (standings, (members, version)) = (Standings::new(party), Default::default());
+        let whereabouts =
+            Whereabouts { volume: volume.id, board, floor, standings, members, version };
         whereabouts.learn(volume);
         whereabouts
     }
@@ -55,13 +58,31 @@ impl Whereabouts {
             let members = group.members.iter().map(|of| (of.node, of.address.clone())).collect();
             (GroupId(group.id), members)
         });
-        *self.members.write().unwrap_or_else(PoisonError::into_inner) = groups.collect();
+        let groups: BTreeMap<_, _> = groups.collect();
+        let mut members = self.members.write().unwrap_or_else(PoisonError::into_inner);
+        self.version.fetch_add(u64::from(*members != groups), SeqCst);
+        *members = groups;
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(SeqCst)
+    }
+
+    pub(super) fn group_count(&self) -> usize {
+        self.members.read().unwrap_or_else(PoisonError::into_inner).len()
     }
 
     /// The groups.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.members.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+    }
+
+    /// The groups that may have log after `start`.
+    pub(super) fn groups_with_log(&self, party: &Party, start: Lsn) -> Vec<GroupId> {
+        let members = self.members.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let idle = volume::read::idle::groups(party, self.volume, &members, start);
+        members.into_keys().filter(|group| !idle.contains(group)).collect()
     }
 
     /// A group's members and their addresses.

@@ -296,7 +296,10 @@ pub fn of_stored(kept: &[u8], ignored: bool) -> String {
 #[must_use]
 pub fn of_standby(primary: &str) -> String {
     // A writer that is back, or is another, is followed at once.
-    format!("wal_retrieve_retry_interval = 200ms\ninclude_if_exists '{primary}'\n")
+    // Without `syncfs`, which does nothing here, the server would first open each of its files twice.
+    format!(
+        "wal_retrieve_retry_interval = 200ms\nrecovery_init_sync_method = syncfs\ninclude_if_exists '{primary}'\n"
+    )
 }
 
 /// Ends a standby's last file of settings. After a crash its replay would begin before what was read already: the

@@ -207,7 +207,7 @@ fn difference(finding: &Finding, and: &str) -> Difference {
 fn find(control: &Client, name: &str) -> anyhow::Result<(VolumeInfo, InstanceHeartbeat)> {
     let begun = Instant::now();
     loop {
-        let status = control.status().context("cannot ask the control plane")?;
+        let status = control.status_in_brief().context("cannot ask the control plane")?;
         let info = status.volumes.into_iter().find(|volume| volume.name == name);
         let info = info.with_context(|| format!("there is no volume `{name}`"))?;
         let writer = status.instances.into_iter().find(|told| {
@@ -216,7 +216,9 @@ fn find(control: &Client, name: &str) -> anyhow::Result<(VolumeInfo, InstanceHea
                 && told.seen_ms_ago < SILENT_MS
         });
         match writer.map(|told| told.heartbeat) {
-            Some(writer) if writer.state == "ready" => return Ok((info, writer)),
+            Some(writer) if writer.state == "ready" => {
+                return Ok((control.volume(info.id)?, writer));
+            }
             _ if begun.elapsed() < WRITER_LIMIT => std::thread::sleep(PAUSE_MIN),
             Some(writer) => bail!("the writer {} is not ready but {}", writer.name, writer.state),
             None => bail!("volume `{name}` has no writer; start one (`sixfold dev start writer`)"),

@@ -167,6 +167,12 @@ impl Writer for Tender {
         self.board.set_no_room(NoRoom::Volume, is_full);
     }
 
+    fn set_nodes(&self, count: usize) {
+        if self.shared.router().catalog.nodes() != count {
+            self.shared.router_mut().catalog.set_nodes(count);
+        }
+    }
+
     fn wants_group(&self) -> bool {
         self.shared.router().catalog.wants_group()
     }

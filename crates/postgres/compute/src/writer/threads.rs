@@ -72,7 +72,7 @@ impl Writing {
         let (positions, addresses) = (volume.positions(), volume.addresses());
         let epoch = Epoch(volume.info.epoch);
         let shared = Arc::new(Shared::new(volume.info.id, epoch, router, positions));
-        shared.set_limit(volume.info.limit_bytes);
+        shared.set_limit(Some(types::size_limit(volume.info.limit_bytes, volume.info.group_bytes)));
         // Until the control plane has said what the replicas need (D226).
         shared.set_hold(Some(Lsn::ZERO));
         for (node, address) in &addresses {
@@ -202,7 +202,15 @@ impl Threads {
         let activator = activation::start(host, attachment, volume.clone(), Arc::clone(&stop))?;
         Installer::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
         let recorder = Recorder::start(host, volume.clone(), Arc::clone(&stop), is_ready.clone())?;
-        Finder::start(host.server.clone(), volume.clone(), Arc::clone(&stop), is_ready.clone())?;
+        // Its snapshots hold back a VACUUM for a moment, and the plans in PostgreSQL's own tests depend on none doing so.
+        if !host.config.evict_everything {
+            Finder::start(
+                host.server.clone(),
+                volume.clone(),
+                Arc::clone(&stop),
+                is_ready.clone(),
+            )?;
+        }
         Prewarm::start(host, (&cache, board), volume, is_ready)?;
         let free_space = FreeSpace::new(
             host.instance,

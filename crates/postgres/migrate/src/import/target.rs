@@ -183,6 +183,12 @@ impl<'a> Target<'a> {
 
     /// Adds a protection group if the others are nearly full.
     pub fn grow(&mut self, catalog: &mut Catalog) -> anyhow::Result<()> {
+        let limit = types::size_limit(None, self.info.group_bytes);
+        ensure!(
+            catalog.live_bytes() <= limit,
+            "the database is larger than this volume can be, which is {}",
+            input::size::format(limit)
+        );
         if !catalog.wants_group() {
             return Ok(());
         }
@@ -199,6 +205,7 @@ impl<'a> Target<'a> {
             self.log.add_group(group);
             catalog.add_group(GroupId(group.id));
         }
+        catalog.set_nodes(volume::addresses(&grown).len());
         self.info.geometry_epoch = grown.geometry_epoch;
         Ok(())
     }

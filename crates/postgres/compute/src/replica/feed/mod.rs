@@ -8,8 +8,9 @@
 //!   replayed past the writer's first record, because the writer may have no WAL before that.
 //!
 //! Reading order: [`handle`] and [`source`] (the feed and its state),
-//! [`start`] and [`prelude`] (D101), [`tail`] (records from the nodes), [`sender`] and [`protocol`] (D102).
+//! [`start`] and [`prelude`] (D101), [`ahead`] and [`tail`] (records from the nodes), [`sender`] and [`protocol`] (D102).
 
+mod ahead;
 mod handle;
 mod prelude;
 mod protocol;

@@ -1,8 +1,8 @@
 //! Polls the volume for its next durable records: decides which group and which member `volume`'s log reader asks.
 //!
 //! One member of a group is enough, and is kept for as long as it delivers. A member that is behind can delay the log
-//! but not shorten it. Groups are asked only while a record is missing, the most recently useful first, so idle groups
-//! cost nothing.
+//! but not shorten it. Groups are asked only while a record is missing, the most recently useful first. Of a large
+//! volume only those are asked that have something (`ahead`).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use volume::read::NodeClients;
 use volume::read::log::{Fetched, LogRecord, LogRequest, Tailer};
 use wire::Message;
 
+use super::ahead::Ahead;
 use super::source::Source;
 
 /// About how much of a group's log is requested at once.
@@ -23,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(4);
 /// How often the watched member is compared with the others.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
+/// With more groups than this, the nodes are first asked which have changed.
+const FEW_GROUPS: usize = 4;
 const CATALOG: GroupId = GroupId(0);
 
 /// See the module's description.
@@ -34,6 +37,9 @@ pub(super) struct Tail<'a> {
     preferred: BTreeMap<GroupId, NodeId>,
     /// The most recently useful first.
     groups: Vec<GroupId>,
+    ahead: Ahead,
+    /// Whether the last call returned records.
+    has_advanced: bool,
     compared: Instant,
 }
 
@@ -46,6 +52,8 @@ impl Tail<'_> {
             tailer: Tailer::after(position),
             preferred: BTreeMap::new(),
             groups: Vec::new(),
+            ahead: Ahead::default(),
+            has_advanced: false,
             compared: Instant::now(),
         }
     }
@@ -76,21 +84,17 @@ impl Tail<'_> {
         if position >= durable {
             return Vec::new();
         }
-        let all = self.source.whereabouts.groups();
-        if all.len() > self.groups.len() {
-            let new: Vec<_> = all.into_iter().filter(|of| !self.groups.contains(of)).collect();
-            self.groups.splice(..0, new);
-        }
-        let mut wanted = self.groups.clone();
-        wanted.retain(|group| self.tailer.wants(*group));
+        let wanted = self.changed_groups(position).unwrap_or_else(|| self.all_groups());
+        self.has_advanced = false;
         let mut is_forgotten = false;
         let deadline = Instant::now() + READ_WITHIN;
         for group in wanted.iter().copied() {
             match self.fetch(group, history, deadline) {
                 Ok(Fetched::Batches(batches, _)) => {
-                    if self.tailer.take(group, batches, durable) {
-                        self.groups.retain(|other| *other != group);
-                        self.groups.insert(0, group);
+                    if self.tailer.take(group, batches, durable)
+                        && let Some(at) = self.groups.iter().position(|other| *other == group)
+                    {
+                        self.groups[..=at].rotate_right(1);
                     }
                 }
                 Ok(Fetched::Nothing) => {}
@@ -100,12 +104,14 @@ impl Tail<'_> {
             let records = std::iter::from_fn(|| self.tailer.release());
             let records: Vec<LogRecord> = records.map(LogRecord::from).collect();
             if !records.is_empty() {
+                self.has_advanced = true;
                 return records;
             }
             if Instant::now() >= deadline {
                 // The next call starts with the other groups, and at this one's next member.
-                self.groups.retain(|other| *other != group);
-                self.groups.push(group);
+                if let Some(at) = self.groups.iter().position(|other| *other == group) {
+                    self.groups[at..].rotate_left(1);
+                }
                 self.rotate(group, durable);
                 return Vec::new();
             }
@@ -119,6 +125,30 @@ impl Tail<'_> {
             self.source.known().stuck = Some(why);
         }
         Vec::new()
+    }
+
+    /// The groups that may have the next record; `None` if each is to be asked.
+    fn changed_groups(&mut self, position: Lsn) -> Option<Vec<GroupId>> {
+        let whereabouts = &self.source.whereabouts;
+        if whereabouts.group_count() <= FEW_GROUPS {
+            return None;
+        }
+        let is_known = self.ahead.after(position).iter().any(|(of, _)| self.tailer.wants(*of));
+        if !(self.has_advanced && is_known || self.ahead.ask(&mut self.clients, whereabouts)) {
+            return None;
+        }
+        self.groups.clear();
+        let mut wanted = self.ahead.after(position);
+        wanted.retain(|(group, _)| self.tailer.wants(*group));
+        // After a call that brought nothing, other members get their turn.
+        self.preferred.extend(wanted.iter().copied().filter(|_| self.has_advanced));
+        Some(wanted.into_iter().map(|(group, _)| group).collect())
+    }
+
+    fn all_groups(&mut self) -> Vec<GroupId> {
+        let all = self.source.whereabouts.groups();
+        self.groups.splice(..0, all.into_iter().skip(self.groups.len()));
+        self.groups.iter().copied().filter(|group| self.tailer.wants(*group)).collect()
     }
 
     /// Asks the group's preferred member for log, and the others if that one fails. The last one asked is kept.

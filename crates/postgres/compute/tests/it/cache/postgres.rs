@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -121,24 +121,26 @@ fn postgresql_does_not_notice_that_its_pages_come_and_go() {
     check_books(&world);
 
     // Under load: pages newer than storage's stay, all others come and go all the time.
-    let stop = AtomicBool::new(false);
-    let evicted = std::thread::scope(|scope| {
-        let evicting = scope.spawn(|| {
-            let mut blocks = 0;
+    let (stop, evicted) = (AtomicBool::new(false), AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
             while !stop.load(SeqCst) {
-                blocks += evictor.evict_everything().expect("evicted").blocks;
+                evicted.fetch_add(evictor.evict_everything().expect("evicted").blocks, SeqCst);
                 std::thread::sleep(Duration::from_millis(20));
             }
-            blocks
         });
-        run(world.client("pgbench").args(["-n", "-c", "4", "-T", "4", "postgres"]));
+        // A count, not a duration: on a fast machine every page would be changed, and none could be evicted.
+        run(world.client("pgbench").args(["-n", "-c", "4", "-t", "500", "postgres"]));
         // Only a part of each scan enters the cache.
-        for _ in 0..12 {
+        for scan in 0..1000 {
+            if scan >= 12 && evicted.load(SeqCst) > 1000 {
+                break;
+            }
             world.psql("select count(*) from pgbench_accounts where abalance > 0");
         }
         stop.store(true, SeqCst);
-        evicting.join().expect("no panic")
     });
+    let evicted = evicted.into_inner();
     assert!(evicted > 1000, "only {evicted} blocks were evicted under load");
     check_books(&world);
 

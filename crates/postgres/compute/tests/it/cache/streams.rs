@@ -6,7 +6,7 @@ use compute::cache::Server;
 use seam::Map;
 
 use super::process::Process;
-use super::read_ahead::stored;
+use super::read_ahead::{stored, wait_until};
 use super::world::{NAME, World, page};
 
 /// A server whose cache of this size is full.
@@ -28,10 +28,34 @@ fn a_scan_longer_than_the_ring_writes_no_file_and_fetches_each_block_about_once(
     let world = stored(BLOCKS);
     let _server = serve_full(&world, 1 << 30);
     scan(&mut Process::of(&world), 0..BLOCKS);
-    // A chunk that a scan has fetched itself may be gone again when its turn comes in the queue.
     assert!(world.absent_blocks(BLOCKS).len() > 5_700);
     let (asked, requests) = (world.memory.asked.load(SeqCst), world.memory.requests.load(SeqCst));
     assert!(asked < 6_300 && requests < 120, "{asked} blocks in {requests} requests");
+}
+
+#[test]
+fn chunks_that_a_scan_reaches_before_their_turn_in_the_queue_are_not_fetched_again() {
+    const BLOCKS: u32 = 3_200;
+    let world = stored(3 * BLOCKS);
+    let _server = serve_full(&world, 1 << 30);
+    // A scan of one chunk queues the next four.
+    let begin_scan = |first: u32| {
+        let mut process = Process::of(&world);
+        scan(&mut process, first..first + 64);
+        process
+    };
+    let gate = world.memory.ahead_gate.lock();
+    let _others = [begin_scan(2 * BLOCKS), begin_scan(2 * BLOCKS + 640)];
+    wait_until("all threads are busy", || world.memory.ahead_requests.load(SeqCst) == 6);
+    let mut process = Process::of(&world);
+    scan(&mut process, 0..BLOCKS);
+    drop(gate);
+
+    let last = begin_scan(2 * BLOCKS + 1_280);
+    wait_until("the queue is empty", || last.in_ring(2 * BLOCKS + 1_280 + 319).is_some());
+    assert_eq!(world.absent_blocks(BLOCKS).len(), BLOCKS as usize);
+    // Twelve chunks for the others, and the window beyond this scan's end.
+    assert!(world.memory.ahead_requests.load(SeqCst) <= 12 + 16);
 }
 
 #[test]

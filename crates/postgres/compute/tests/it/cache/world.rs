@@ -53,6 +53,9 @@ pub struct Memory {
     pub requests: AtomicU64,
     /// Held by a test, it keeps pages from arriving.
     pub gate: Mutex<()>,
+    /// The same for the threads that read ahead only, and how many requests have come to it.
+    pub ahead_gate: Mutex<()>,
+    pub ahead_requests: AtomicU64,
     pub down: AtomicBool,
     pub slow: AtomicU64,
 }
@@ -85,6 +88,10 @@ impl PageSource for Memory {
         self.asked.fetch_add(blocks.len() as u64, SeqCst);
         self.requests.fetch_add(1, SeqCst);
         drop(self.gate.lock());
+        if std::thread::current().name() == Some("cache-ahead") {
+            self.ahead_requests.fetch_add(1, SeqCst);
+            drop(self.ahead_gate.lock());
+        }
         self.answer(blocks, |(_, bytes)| bytes.clone())
     }
 
