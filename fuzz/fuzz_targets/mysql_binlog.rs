@@ -9,6 +9,8 @@ extern crate self as mywire;
 
 #[path = "../../crates/mysql/mysql/src/replica/binlog.rs"]
 mod binlog;
+#[path = "../../crates/mysql/mysql/src/events.rs"]
+mod events;
 #[path = "../../crates/mysql/mysql-seam/src/refusal.rs"]
 mod refusal;
 #[path = "../../crates/mysql/mywire/src/sql.rs"]
@@ -30,6 +32,9 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(pieces.map(|groups| groups.into_iter().flatten().collect()), whole);
         assert!(sql::statements(bytes).concat().len() <= bytes.len());
         statements::judge(bytes);
+        let mut changes = events::Changes::default();
+        bytes.split(|byte| *byte == 0xff).for_each(|event| _ = changes.add(event));
+        assert!(changes.inexact.is_subset(&changes.tables));
         assert!(tables::refusal(b"shop/t.frm", bytes).is_none() || bytes[0] == 0xfe);
     });
 });

@@ -51,6 +51,21 @@ pub struct Board {
     pub closes_idle: AtomicBool,
     /// It is to close the others too, between transactions.
     pub closes_busy: AtomicBool,
+    /// It follows no more, and is to close every connection that holds no snapshot.
+    #[doc(hidden)]
+    pub closes_stale: AtomicBool,
+    /// The age of the oldest commit that a replica's server may lack.
+    #[doc(hidden)]
+    pub lag_ms: AtomicU64,
+    /// It follows no more.
+    #[doc(hidden)]
+    pub has_stopped: AtomicBool,
+    /// It would follow, but storage does not say whether there are new commits.
+    #[doc(hidden)]
+    pub is_lag_unknown: AtomicBool,
+    /// It has been given its predecessor's cache.
+    #[doc(hidden)]
+    pub is_warm: AtomicBool,
 }
 
 impl Board {

@@ -176,6 +176,11 @@ pub struct PageRequest {
 }
 
 impl PageRequest {
+    /// Asks for the cache of the server that this one replaces. Each page follows a request that names it, and this
+    /// value ends them.
+    #[doc(hidden)]
+    pub const CARRY: PageRequest = PageRequest { space: u32::MAX, first: 0, count: 0 };
+
     /// The request's bytes.
     #[must_use]
     pub fn encode(self) -> [[u8; 4]; 3] {

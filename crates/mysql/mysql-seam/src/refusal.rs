@@ -4,8 +4,10 @@
 const CANNOT_CREATE_TABLE: u32 = 1005;
 const ENGINE_ERROR: u32 = 1030;
 const WRONG_ARGUMENTS: u32 = 1210;
+const CANNOT_SEND_BINLOG: u32 = 1236;
 const PREVENTED_BY_OPTION: u32 = 1290;
 const ENGINE_MESSAGE: u32 = 1296;
+const NO_BINLOG: u32 = 1381;
 const ILLEGAL_OPTION: u32 = 1478;
 /// InnoDB's errors about tablespaces, and its internal error.
 const TABLESPACE_ERRORS: std::ops::RangeInclusive<u32> = 1808..=1815;
@@ -31,6 +33,19 @@ pub fn explain<'a>(
             let what = engine.map_or("An ENGINE other than InnoDB".to_owned(), |name| format!("ENGINE={name}"));
             Some(format!("{what} is not supported: on Sixfold only InnoDB tables are durable; use ENGINE=InnoDB"))
         }
+        PREVENTED_BY_OPTION if says("read-only") => {
+            let statement = statement();
+            let shows = |word: &str| has(statement, "SHOW", word);
+            if ["MASTER", "BINARY", "BINLOG"].into_iter().any(shows) {
+                return Some("A replica has no binary log; use the writer endpoint, or read @@gtid_slave_pos".to_owned());
+            }
+            ["SLAVE", "REPLICA", "ALL"].into_iter().any(shows).then(|| {
+                "The lag of this replica is unknown, because the storage nodes do not answer it; see `sixfold status`".to_owned()
+            })
+        }
+        NO_BINLOG | CANNOT_SEND_BINLOG if code == NO_BINLOG || says("is not open") => Some(
+            "This server has no binary log; remove its parameter log_bin=OFF and reboot it".to_owned(),
+        ),
         CANNOT_CREATE_TABLE | ILLEGAL_OPTION => has(statement(), "ENCRYPTED", "YES").then(|| {
             "ENCRYPTED=YES is not supported: Sixfold's storage nodes must read the redo; give them --master-key-file instead".to_owned()
         }),
@@ -68,6 +83,10 @@ mod tests {
             ),
             (1290, substitution, "CREATE TABLE t (id INT)", Some("An ENGINE other")),
             (1290, "running with the --read-only option", "CREATE TABLE t ENGINE=Aria", None),
+            (1290, "running with the --read-only option", "show slave status", Some("The lag")),
+            (1290, "running with the --read-only option", "SHOW MASTER STATUS", Some("A replica")),
+            (1236, "Binary log is not open", "", Some("This server has no binary log")),
+            (1236, "Could not find first log file name", "", None),
             (1210, "Incorrect arguments to DATA DIRECTORY", "", Some("DATA DIRECTORY")),
             (1210, "Incorrect arguments to EXECUTE", "", None),
             (1005, "errno: 140", "CREATE TABLE t (id INT) `ENCRYPTED`=yes", Some("ENCRYPTED=YES")),

@@ -4,7 +4,7 @@
 //! writes exist nowhere else and stay. A page's lock is held across each read, fetch, write and eviction.
 
 use std::collections::HashMap;
-use std::ffi::{CStr, c_int};
+use std::ffi::c_int;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -230,17 +230,58 @@ impl Cache {
         // SAFETY: no memory is involved.
         let thread = unsafe { libc::gettid() }.unsigned_abs();
         let mark = self.board.fetch_mark(thread).inspect(|mark| mark.store(thread, Relaxed));
+        self.ask(request, |socket| ipc::socket::receive(socket, into));
+        mark.inspect(|mark| mark.store(0, Relaxed));
+        !page::is_blank(into)
+    }
+
+    fn ask(&self, request: PageRequest, receive: impl FnOnce(c_int) -> Outcome<()>) {
         let sockets = self.socket_returned.wait_while(lock(&self.sockets), |free| free.is_empty());
         let socket = sockets.unwrap_or_else(PoisonError::into_inner).pop().unwrap_or(-1);
-        let answered = ipc::socket::send(socket, request.encode().as_flattened(), true)
-            .and_then(|()| ipc::socket::receive(socket, into));
-        if answered.is_err() {
+        let sent = ipc::socket::send(socket, request.encode().as_flattened(), true);
+        if sent.and_then(|()| receive(socket)).is_err() {
             fatal("the daemon did not answer a page request");
         }
-        mark.inspect(|mark| mark.store(0, Relaxed));
         lock(&self.sockets).push(socket);
         self.socket_returned.notify_one();
-        !page::is_blank(into)
+    }
+
+    /// Caches the pages that the server before this one had, as of this one's pin (rule M21).
+    pub fn take_over(&self) {
+        let by_id = |space: &Arc<Space>| Some((space.id?, Arc::clone(space)));
+        let spaces: HashMap<_, _> = lock(&self.spaces).values().filter_map(by_id).collect();
+        let (mut name, mut bytes) = ([[0; 4]; 3], vec![0; PAGE_BYTES]);
+        self.ask(PageRequest::CARRY, |socket| {
+            loop {
+                ipc::socket::receive(socket, name.as_flattened_mut())?;
+                let PageRequest { space, first, count: 1 } = PageRequest::decode(name) else {
+                    return Ok(());
+                };
+                ipc::socket::receive(socket, &mut bytes)?;
+                if let Some(space) = spaces.get(&space) {
+                    self.adopt(space, first, &bytes);
+                }
+            }
+        });
+        self.board.is_warm.store(true, Relaxed);
+    }
+
+    /// Caches a page of storage's, unless the server has read or written it meanwhile, or the cache is full.
+    fn adopt(&self, space: &Arc<Space>, number: u32, bytes: &[u8]) {
+        let is_short = self.board.surplus_pages.load(Relaxed) > 0;
+        if is_short || self.board.resident_pages.load(Relaxed) >= self.pages_max {
+            return;
+        }
+        let Some(fd) = open(space) else { return };
+        let guard = self.lock_page(space, number);
+        let pages = lock(&space.pages);
+        let is_known = pages.private.contains(&number) || pages.evictable.contains_key(&number);
+        drop(pages);
+        if !is_known && ipc::sys::file_bytes(fd).is_ok_and(|end| u64::from(number) * PAGE < end) {
+            self.keep(fd, space, number, bytes);
+        }
+        drop(guard);
+        ipc::sys::close(fd);
     }
 
     /// Counts a page that is in its file, and marks it as used. The page is locked.
@@ -312,9 +353,8 @@ impl Cache {
 
     /// Evicts those of the pages that were not used or written since they were picked.
     fn discard(&self, space: &Space, numbers: &[u32]) {
-        let open = |path: &CStr| ipc::sys::open(path, libc::O_RDWR, 0).ok();
         // Without a free descriptor the pages stay for now.
-        let Some(fd) = lock(&space.path).as_deref().and_then(open) else { return };
+        let Some(fd) = open(space) else { return };
         for number in numbers {
             let _guard = self.lock_page(space, *number);
             let mut pages = lock(&space.pages);
@@ -328,6 +368,11 @@ impl Cache {
         }
         ipc::sys::close(fd);
     }
+}
+
+/// The file cannot be renamed meanwhile.
+fn open(space: &Space) -> Option<c_int> {
+    lock(&space.path).as_deref().and_then(|path| ipc::sys::open(path, libc::O_RDWR, 0).ok())
 }
 
 fn punch(fd: c_int, number: u32) {

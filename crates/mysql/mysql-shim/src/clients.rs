@@ -2,14 +2,14 @@
 //! its clients from the daemon, which owns the port (rule M13).
 
 use std::ffi::{c_int, c_void};
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Once};
 
 use interpose::{export, raw};
 use libc::{size_t, sockaddr, sockaddr_in, socklen_t, ssize_t, syscall};
 
-use crate::descriptors::{self, Kind};
+use crate::descriptors::{self, Client, Kind};
 use crate::sessions::{self, drain};
 use crate::shim::{self, Shim};
 use crate::support::{Outcome, outcome, to_c};
@@ -115,8 +115,8 @@ unsafe fn admit(fd: c_int, address: *mut sockaddr, length: *mut socklen_t, flags
         }
     };
     if let (Ok(client), Some(shim)) = (accepted, shim::get()) {
-        let idle_since = Arc::new(AtomicU64::new(ipc::sys::uptime()));
-        descriptors::set(client as c_int, Some(Kind::Client(idle_since)));
+        let state = Client { idle_since: ipc::sys::uptime().into(), ..Client::default() };
+        descriptors::set(client as c_int, Some(Kind::Client(Arc::new(state))));
         shim.board.clients.fetch_add(1, SeqCst);
     }
     to_c(accepted)

@@ -1,7 +1,7 @@
 //! What each open descriptor refers to.
 
 use std::ffi::c_int;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::shim::{self, Shim};
@@ -15,10 +15,19 @@ pub enum Kind {
     Carried(Content),
     /// Something else in the data directory; a local sync of it would be wasted.
     Local,
-    /// A client's socket, and the uptime since which the client is idle.
-    Client(Arc<AtomicU64>),
+    Client(Arc<Client>),
     /// What a replica's server takes for its listening socket.
     Listener,
+}
+
+/// What a replica's server knows of a client's socket.
+#[derive(Default)]
+pub struct Client {
+    /// The uptime since which it has neither a statement running nor a snapshot.
+    pub idle_since: AtomicU64,
+    pub is_in_transaction: AtomicBool,
+    /// Its last statement has begun a transaction, and has taken no snapshot.
+    pub has_only_begun: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -60,10 +69,10 @@ pub fn set(fd: c_int, kind: Option<Kind>) {
 }
 
 /// None of the sockets is closed meanwhile.
-pub fn for_each_client(visit: impl Fn(c_int, &AtomicU64)) {
+pub fn for_each_client(visit: impl Fn(c_int, &Client)) {
     for (fd, kind) in (0..).zip(KINDS.read().unwrap_or_else(PoisonError::into_inner).iter()) {
-        if let Some(Kind::Client(idle_since)) = kind {
-            visit(fd, idle_since);
+        if let Some(Kind::Client(client)) = kind {
+            visit(fd, client);
         }
     }
 }

@@ -43,6 +43,9 @@ pub struct Manifest {
     /// The release series that the system tables are for. Earlier releases store none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub series: Option<String>,
+    /// The writer runs without a binary log, and the volume has none (rule M25).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_binlog: bool,
 }
 
 impl Manifest {
@@ -105,6 +108,8 @@ pub struct Catalog {
     pub next_file: u64,
     /// The files that a data directory is built without.
     pub left_out: fn(&[u8]) -> bool,
+    /// How many nodes the volume is on, once a writer has said so.
+    pub(crate) nodes: usize,
     allocator: ExtentAllocator,
     /// Pages in each group.
     filled: BTreeMap<GroupId, u64>,
@@ -120,6 +125,7 @@ impl Catalog {
             files: BTreeMap::new(),
             next_file: 0,
             left_out: |_| false,
+            nodes: 0,
             allocator: ExtentAllocator { group, extent: (group / 8).clamp(8, 1024) },
             filled: volume.groups.iter().map(|group| (GroupId(group.id), 0)).collect(),
         }
@@ -151,6 +157,11 @@ impl Catalog {
             _ => bail!("unknown catalog key {key}"),
         }
         Ok(())
+    }
+
+    /// Whether its writer keeps a binary log.
+    pub fn has_binlog(&self) -> bool {
+        self.manifest.as_ref().is_none_or(|manifest| !manifest.has_no_binlog)
     }
 
     /// The binary logs, oldest first: each one's number and file.
@@ -186,7 +197,7 @@ impl Catalog {
         let mut new = None;
         let extent = self.spaces.get_mut(&id.space)?.extents.entry(number).or_insert_with(|| {
             new = Some(Key::Extent(id.space, number));
-            Extent { group: self.allocator.place(&self.filled), pages: 0 }
+            Extent { group: self.allocator.place_on(self.nodes, &self.filled), pages: 0 }
         });
         if pages > extent.pages {
             *self.filled.entry(extent.group).or_default() += u64::from(pages - extent.pages);
@@ -226,7 +237,7 @@ impl Catalog {
     }
 
     pub fn wants_group(&self) -> bool {
-        self.allocator.wants_group(&self.filled)
+        self.allocator.wants_group_on(self.nodes, &self.filled)
     }
 
     pub fn live_bytes(&self) -> u64 {

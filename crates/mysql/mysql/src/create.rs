@@ -171,6 +171,7 @@ pub fn import(
             replica_password,
             is_new_copy: false,
             is_import: false,
+            has_no_binlog: false,
             stamp: None,
             series: Some(series.to_owned()),
         };

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use daemon::{CacheStats, ComputeConfig, DaemonMetrics, DiskSpace, role};
 use innodb::page::PAGE_BYTES;
 use mysql_seam::{Board, SharedBoard};
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use registry::{Client, InstanceHeartbeat, InstanceRole};
 use types::VolumeId;
@@ -56,6 +57,26 @@ pub struct Shared {
     pub replica_password: Mutex<Option<String>>,
 }
 
+/// What a replica's comparisons with the writer have found.
+#[derive(Clone)]
+pub struct AuditCounters {
+    pub chunks: Counter,
+    pub differences: Counter,
+}
+
+impl AuditCounters {
+    pub fn new(metrics: &telemetry::Metrics) -> AuditCounters {
+        let (equal, unequal) = (
+            "Chunks of tables that a MySQL replica has found equal to the writer's",
+            "Times that a MySQL replica has found other rows than the writer has",
+        );
+        AuditCounters {
+            chunks: metrics.counter("replica_compared_chunks", equal),
+            differences: metrics.counter("replica_differences", unequal),
+        }
+    }
+}
+
 /// What one start of a writer leaves to the next (rule M18).
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Repair {
@@ -64,6 +85,8 @@ pub enum Repair {
     Needed,
     Tried,
     Upgraded,
+    /// A server has recovered, and has emptied the binary log.
+    Recovered,
 }
 
 pub struct Host<'a> {
@@ -79,6 +102,7 @@ pub struct Host<'a> {
     pub relay: String,
     pub metrics: DaemonMetrics,
     pub lag: Gauge,
+    pub audit: AuditCounters,
     pub stats: Arc<CacheStats>,
     pub shared: Arc<Shared>,
     pub repair: Mutex<Repair>,

@@ -1,15 +1,18 @@
 //! The daemon beside MariaDB: it ships InnoDB's redo and the server's other files to a volume, serves page misses and
 //! supervises the server. The README has the numbered rules (M1 and on) that comments cite.
 //!
-//! Reading order, each part using only those before it: [`settings`], `imports` and [`programs`], `catalog`, `activity`,
+//! Reading order, each part using only those before it: `replica_settings`, [`settings`], `events`, `compare`, `imports` and [`programs`], `catalog`, `activity`,
 //! `translate` (events to records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data
-//! directories), `progress`, `host`, `server`, `needs`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
+//! directories), `rebuilt`, `progress`, `host`, `server`, `needs`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
 //! crate has what does not depend on the engine.
 
 mod activity;
 mod catalog;
 mod commits;
+#[doc(hidden)]
+pub mod compare;
 mod create;
+mod events;
 pub mod export;
 mod host;
 mod imports;
@@ -18,8 +21,11 @@ mod layout;
 pub mod needs;
 pub mod programs;
 mod progress;
+#[doc(hidden)]
+pub mod rebuilt;
 mod relay;
 mod replica;
+mod replica_settings;
 mod run;
 mod server;
 mod sessions;

@@ -1,9 +1,11 @@
 //! How far one server of a replica has followed the binary log. Pure: instants are arguments.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use types::Lsn;
+
+use crate::events::TableName;
 
 /// The number of one of the writer's binary logs, and an offset in it.
 pub type Place = (u64, u64);
@@ -16,7 +18,7 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// Events that the server was given.
 struct Sent {
     /// Their end in the stream.
-    end: u32,
+    end: u64,
     /// The durable point as of which they were read, and when that was learned.
     at: Lsn,
     learned: Instant,
@@ -25,7 +27,7 @@ struct Sent {
 pub struct Progress {
     unapplied: VecDeque<Sent>,
     /// The server's position in the stream, when it last reported one, and since when it has work without moving.
-    applied: u32,
+    applied: u64,
     reported: Instant,
     moved: Instant,
     /// The server shows the volume as of about here.
@@ -39,6 +41,9 @@ pub struct Progress {
     /// How far the log was passed on, and how far a comparison lets it be.
     pub place: Place,
     pub limit: Option<Place>,
+    /// The tables that it was given changes of since they were last taken from here, and its count of DDL statements.
+    pub changed: BTreeSet<TableName>,
+    pub definitions: u64,
 }
 
 impl Progress {
@@ -54,10 +59,12 @@ impl Progress {
             flaw: None,
             place,
             limit: None,
+            changed: BTreeSet::new(),
+            definitions: 0,
         }
     }
 
-    pub fn on_sent(&mut self, end: u32, (at, learned): (Lsn, Instant), now: Instant) {
+    pub fn on_sent(&mut self, end: u64, (at, learned): (Lsn, Instant), now: Instant) {
         if self.is_idle() {
             self.moved = now;
         }
@@ -67,7 +74,7 @@ impl Progress {
         }
     }
 
-    pub fn on_applied(&mut self, position: u32, now: Instant) {
+    pub fn on_applied(&mut self, position: u64, now: Instant) {
         self.reported = now;
         if std::mem::replace(&mut self.applied, position) != position {
             self.moved = now;
@@ -83,7 +90,8 @@ impl Progress {
     }
 
     pub fn backlog_bytes(&self) -> u32 {
-        self.unapplied.back().map_or(0, |sent| sent.end.saturating_sub(self.applied))
+        let bytes = self.unapplied.back().map_or(0, |sent| sent.end.saturating_sub(self.applied));
+        bytes.try_into().unwrap_or(u32::MAX)
     }
 
     pub fn is_idle(&self) -> bool {

@@ -1,5 +1,5 @@
-//! What other instances of the volume may ask of this one, under the cluster's mutual TLS (rule M8): a writer compares
-//! its tables with a replica's, and a replica of release 0.2.0 reads the binary log from the writer's server.
+//! What other instances of the volume may ask of this one, under the cluster's mutual TLS (rule M8): a writer and a
+//! replica compare their tables, and a replica of release 0.2.0 reads the binary log from the writer's server.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -16,7 +16,7 @@ use tls::{Channel, audit};
 use crate::catalog::lock;
 use crate::host::{Shared, served_volume};
 use crate::server::{SOCKET, connect, define_account, in_run};
-use crate::verify::replicas;
+use crate::verify::{chunks, replicas};
 
 /// The account with which the binary log is read.
 const REPLICA_USER: &str = "sixfold_replica";
@@ -75,13 +75,17 @@ impl Relay {
     fn relay(&self, mut caller: &Channel) -> Result<(), Ended> {
         let mut preamble = [0; PREAMBLE.len()];
         caller.read_exact(&mut preamble)?;
-        if ![PREAMBLE, replicas::PREAMBLE].contains(&preamble) {
+        if ![PREAMBLE, replicas::PREAMBLE, chunks::PREAMBLE].contains(&preamble) {
             return Err(Ended::Refused("this port is only for the volume's replicas".to_owned()));
         }
         transport::authorize(caller, &|| self.regional_volumes()).map_err(Ended::Refused)?;
         if preamble == replicas::PREAMBLE {
             replicas::answer(caller, &self.dir, &self.shared);
             return Ok(());
+        }
+        if preamble == chunks::PREAMBLE {
+            // The replica tries again.
+            return chunks::answer(caller, &self.dir).map_err(|_| Ended::Gone);
         }
         if let Err(error) = self.provide_account() {
             tracing::warn!(%error, "cannot create the account {REPLICA_USER}");

@@ -13,7 +13,7 @@ use telemetry::Metrics;
 use types::VolumeId;
 
 use crate::catalog::lock;
-use crate::host::{Host, Options, SERVED, served_volume};
+use crate::host::{AuditCounters, Host, Options, SERVED, served_volume};
 use crate::needs::ServerProbe;
 use crate::relay::Relay;
 use crate::settings::Settings;
@@ -40,7 +40,7 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
     let http = telemetry::serve_http_with(&config.http, &metrics, routes, &[insight::CPU_RULE])?;
     let control = Client::new(&config.control);
     daemon::directory::make_directory(&config.dir.join(layout::RUN))?;
-    status::start(&config.dir, config.name, control.clone())
+    status::start(&config.dir, config.name, control.clone(), Arc::clone(&shared))
         .context("cannot listen in the instance's run folder")?;
     let relay =
         Relay { dir: config.dir.clone(), control: control.clone(), shared: Arc::clone(&shared) };
@@ -54,6 +54,7 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
         relay: config.reached(daemon::relay::listen(&config.relay, relay)?),
         metrics: DaemonMetrics::new(&metrics),
         lag: replay_lag(&metrics),
+        audit: AuditCounters::new(&metrics),
         stats: Arc::default(),
         shared,
         repair: Mutex::default(),

@@ -2,6 +2,8 @@
 
 use anyhow::{Context as _, bail, ensure};
 
+use crate::replica_settings::{self, ReplicaSettings};
+
 const DURABLE: &str = "a commit is durable only if it waits for the storage nodes";
 const BINLOG: &str = "recovery and replicas need every transaction in the row binary log";
 const FILE_CALLS: &str = "Sixfold must see the server's file calls";
@@ -137,6 +139,9 @@ const NOT_FOR_REPLICAS: [&str; 3] = ["replicate_", "master_info_file", "relay_lo
 const UNLOGGED: [&str; 5] = ["old", "default_regex", "default_week", "div_prec", ROW_FORMAT];
 const ROW_FORMAT: &str = "innodb_default_row_format";
 
+/// The daemon decides from these whether a server has a binary log. `binlog_format=OFF` is Aurora's spelling.
+const BINLOG_SWITCHES: [&str; 4] = ["log_bin", "skip_log_bin", "disable_log_bin", "binlog_format"];
+
 const LOG_SIZE: &str = "innodb_log_file_size";
 /// The file takes no space, and a large one means few page writes.
 const LOG_BYTES_DEFAULT: u64 = 1 << 30;
@@ -158,8 +163,36 @@ fn means_the_same(given: &str, fixed: &str) -> bool {
     spellings.iter().any(|spelling| given.trim().eq_ignore_ascii_case(spelling))
 }
 
+/// Whether the server is given a parameter of this name as it is.
 #[doc(hidden)]
-pub fn is_only_on_aws(name: &str) -> bool {
+#[must_use]
+pub fn is_for_server(name: &str) -> bool {
+    !is_only_on_aws(name)
+        && !name.starts_with(replica_settings::PREFIX)
+        && !BINLOG_SWITCHES.contains(&name)
+}
+
+/// Whether this setting turns the binary log on or off, if it does either.
+fn switches_binlog(name: &str, value: &str) -> Option<bool> {
+    let [is_on, is_off] = ["1", "0"].map(|fixed| means_the_same(value, fixed));
+    match name {
+        "log_bin" if is_on || is_off => Some(is_on),
+        "skip_log_bin" | "disable_log_bin" if is_on || value.is_empty() => Some(false),
+        "binlog_format" if is_off => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether a writer with these settings keeps a binary log.
+#[doc(hidden)]
+pub fn keeps_binlog<'a>(given: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
+    given
+        .filter_map(|(name, value)| switches_binlog(&normalized(name), value))
+        .last()
+        .unwrap_or(true)
+}
+
+fn is_only_on_aws(name: &str) -> bool {
     ["aurora_", "aws_", "rds.", "server_audit_logs_upload"]
         .iter()
         .any(|start| name.starts_with(start))
@@ -174,6 +207,12 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     ensure!(!full.is_empty() && full.chars().all(is_plain), "`{name}` is not a setting's name");
     ensure!(!value.contains('\0'), "the value of {name} contains a NUL character");
+    if switches_binlog(&full, value).is_some() {
+        return Ok(());
+    }
+    if full.starts_with(replica_settings::PREFIX) {
+        return ReplicaSettings::default().set(&full, value);
+    }
     if is_only_on_aws(&full) {
         ensure!(
             means_the_same(value, "0"),
@@ -220,14 +259,23 @@ pub(crate) struct Settings {
     given: Vec<(String, String)>,
     /// The size of InnoDB's log file.
     pub log_bytes: u64,
+    pub replica: ReplicaSettings,
+    pub keeps_binlog: bool,
 }
 
 impl Settings {
     pub fn new(given: &[(String, String)]) -> anyhow::Result<Settings> {
         given.iter().try_for_each(|(name, value)| check(name, value))?;
+        let keeps_binlog = keeps_binlog(given.iter().map(|(name, value)| (&**name, &**value)));
         let given = given.iter().map(|(name, value)| (normalized(name), value.clone()));
-        let given = given.filter(|(name, _)| !is_only_on_aws(name)).collect();
-        let mut settings = Settings { given, log_bytes: LOG_BYTES_DEFAULT };
+        let (given, others): (_, Vec<_>) = given.partition(|(name, _)| is_for_server(name));
+        let mut replica = ReplicaSettings::default();
+        for (name, value) in
+            others.iter().filter(|(name, _)| name.starts_with(replica_settings::PREFIX))
+        {
+            replica.set(name, value)?;
+        }
+        let mut settings = Settings { given, log_bytes: LOG_BYTES_DEFAULT, replica, keeps_binlog };
         settings.log_bytes = settings.get(LOG_SIZE).map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
         Ok(settings)
     }
@@ -317,7 +365,11 @@ pub fn layers<'a>(
     let exists = |(name, _): &(&str, &str)| is_in(series, name);
     let log = (LOG_SIZE.to_owned(), LOG_BYTES_DEFAULT.to_string());
     let defaults = DEFAULTS.iter().copied().filter(exists).map(owned).chain([log]);
-    [defaults.collect(), given.map(owned).collect(), fixed().filter(exists).map(owned).collect()]
+    let given: Vec<_> = given.map(owned).collect();
+    let has_binlog = keeps_binlog(given.iter().map(|(name, value)| (&**name, &**value)));
+    let fixed =
+        fixed().filter(exists).filter(|(name, _)| has_binlog || !BINLOG_SWITCHES.contains(name));
+    [defaults.collect(), given, fixed.map(owned).collect()]
 }
 
 fn fixed<'a>() -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -352,7 +404,8 @@ mod tests {
             ("SYNC-BINLOG", "100"),
             ("sync_binl", "0"),
             ("loose-innodb-flush-log-at-trx-commit", "2"),
-            ("skip-log-bin", "1"),
+            ("log-bin", "elsewhere"),
+            ("binlog_format", "MIXED"),
             ("skip_sync_frm", "1"),
             ("binlog-ignore-db", "shop"),
             ("skip-grant-tables", "1"),
@@ -360,6 +413,9 @@ mod tests {
             ("file_key_management_filename", "keys"),
             ("innodb_log_file_size", "1M"),
             ("a b", "1"),
+            ("sixfold.replica_hold_time", "8d"),
+            ("sixfold.replica_hold_percent", "91"),
+            ("sixfold.replica_hold", "1"),
         ] {
             let error = check(name, value).expect_err(name).to_string();
             assert!(error.contains(name), "{error}");
@@ -377,6 +433,8 @@ mod tests {
             ("innodb-buffer-pool-size", "1G"),
             ("skip_name_resolve", "1"),
             ("general_log", "1"),
+            ("sixfold.replica_hold_time", "90min"),
+            ("sixfold.replica_compare_interval", "0"),
             ("plugin_dir", "/usr/lib"),
         ] {
             check(name, value).expect(name);

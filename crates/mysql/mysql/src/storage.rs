@@ -179,15 +179,33 @@ impl Storage {
         reader.scan(&at, (keys.start, keys.end), &mut |key, _, content| take(key, content))
     }
 
+    /// The places in `ids` of each group's pages.
+    fn by_group(&self, ids: &[PageId]) -> BTreeMap<GroupId, Vec<usize>> {
+        let (catalog, mut places) = (lock(&self.catalog), BTreeMap::<_, Vec<_>>::new());
+        for (index, group) in ids.iter().map(|id| catalog.group_of(*id)).enumerate() {
+            group.into_iter().for_each(|group| places.entry(group).or_default().push(index));
+        }
+        places
+    }
+
+    /// Where each page was last changed, without waiting for storage.
+    pub fn versions(&self, ids: &[PageId]) -> anyhow::Result<Vec<Option<Lsn>>> {
+        let (_hold, mut versions) = (self.hold(), vec![None; ids.len()]);
+        for (group, places) in self.by_group(ids) {
+            let keys: Vec<_> = places.iter().map(|at| Key::Page(ids[*at]).encode()).collect();
+            let segment = SegmentId { volume: self.volume, group };
+            let found = self.reader.versions(segment, &self.route(group)?, &keys);
+            for (place, version) in places.into_iter().zip(found.map_err(|why| anyhow!(why))?) {
+                versions[place] = version;
+            }
+        }
+        Ok(versions)
+    }
+
     /// Pages as the server would have written them: empty if free, `None` if no record has named them. Waits for
     /// storage until `stop` says otherwise.
     pub fn pages(&self, ids: &[PageId], stop: Stop<'_>) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
-        let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        let catalog = lock(&self.catalog);
-        for (index, group) in ids.iter().map(|id| catalog.group_of(*id)).enumerate() {
-            group.into_iter().for_each(|group| by_group.entry(group).or_default().push(index));
-        }
-        drop(catalog);
+        let by_group = self.by_group(ids);
         let batches = by_group.iter().flat_map(|(group, indexes)| {
             indexes.chunks(BATCH_PAGES).map(move |batch| (*group, batch))
         });

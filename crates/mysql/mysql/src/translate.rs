@@ -63,11 +63,13 @@ impl Translator {
     pub fn event(&mut self, catalog: &mut Catalog, event: Event<'_>) -> anyhow::Result<()> {
         match event {
             Event::Redo(start_lsn, bytes) => {
-                let mut taken = 0;
+                // A commit that the binary log does not have is known only by the write of its redo.
+                let (may_commit, mut taken) =
+                    (!catalog.has_binlog() || !self.activity.is_quiet(), 0);
                 for mtr in Mtrs::new(bytes) {
                     taken = mtr.end;
                     let end_lsn = start_lsn + taken as u64;
-                    self.redo(catalog, mtr.records, end_lsn)
+                    self.redo(catalog, (mtr.records, end_lsn), may_commit && taken == bytes.len())
                         .with_context(|| format!("in the mini-transaction before LSN {end_lsn}"))?;
                 }
                 ensure!(taken == bytes.len(), "the redo after LSN {start_lsn} is damaged");
@@ -114,7 +116,12 @@ impl Translator {
         Ok(())
     }
 
-    fn redo(&mut self, catalog: &mut Catalog, records: &[u8], end_lsn: u64) -> anyhow::Result<()> {
+    fn redo(
+        &mut self,
+        catalog: &mut Catalog,
+        (records, end_lsn): (&[u8], u64),
+        may_commit: bool,
+    ) -> anyhow::Result<()> {
         let (mut pages, mut changes_files) = (Vec::new(), false);
         for record in Records::new(records) {
             match record? {
@@ -132,7 +139,7 @@ impl Translator {
             self.change_page(catalog, id, Change::Apply(Key::Page(id).encode()));
         }
         self.innodb_lsn = end_lsn;
-        self.finish(Body::Redo { end_lsn, records }, changes_files);
+        self.finish(Body::Redo { end_lsn, records }, changes_files || may_commit);
         Ok(())
     }
 

@@ -14,6 +14,22 @@ struct Counter {
     kind: c_int,
 }
 
+/// A set of kinds, which is looked up at its first use.
+type Kinds = LazyLock<Vec<usize>>;
+
+pub static INSERTING: Kinds =
+    LazyLock::new(|| numbers("insert insert_select replace replace_select load create_table"));
+/// Those that only ever commit outside a transaction.
+pub static DML: Kinds = LazyLock::new(|| {
+    numbers(
+        "insert insert_select replace replace_select load update update_multi delete delete_multi",
+    )
+});
+pub static DROP_DATABASE: Kinds = LazyLock::new(|| numbers("drop_db"));
+pub static BEGIN: Kinds = LazyLock::new(|| numbers("begin"));
+pub static ROLLBACK_TO_SAVEPOINT: Kinds = LazyLock::new(|| numbers("rollback_to_savepoint"));
+pub static SHOW_SLAVE_STATUS: Kinds = LazyLock::new(|| numbers("show_slave_status"));
+
 /// The numbers of these kinds, which are separated by spaces and named as in `SHOW STATUS`, without `Com_`.
 pub fn numbers(names: &str) -> Vec<usize> {
     let first = offset("select");

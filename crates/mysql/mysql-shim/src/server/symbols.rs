@@ -64,6 +64,8 @@ functions! {
     fn has_lock(locks: *mut c_void, namespace: c_int, database: *const c_char, name: *const c_char, mode: c_int) -> bool =
         c"_ZN11MDL_context13is_lock_ownerEN7MDL_key18enum_mdl_namespaceEPKcS3_13enum_mdl_type";
     fn test_options(session: Session, options: i64) -> i64 = c"thd_test_options";
+    fn error_number(session: Session) -> c_int = c"thd_get_error_number";
+    fn isolation(session: Session) -> c_int = c"thd_tx_isolation";
 }
 
 /// The session that this thread is running.
@@ -110,6 +112,31 @@ impl Session {
         const INTENTION: c_int = 0;
         // SAFETY: the session is this thread's, and the names are terminated.
         unsafe { has_lock(locks(self), SCHEMA, database.as_ptr(), c"".as_ptr(), INTENTION) }
+    }
+
+    /// Whether its statement has failed, also by a warning that a strict mode has made an error.
+    pub fn has_failed(self) -> bool {
+        // SAFETY: the session is this thread's.
+        unsafe { error_number(self) != 0 }
+    }
+
+    /// Unique among the open sessions.
+    pub fn address(self) -> usize {
+        self.0.addr().get()
+    }
+
+    /// Whether both `foreign_key_checks` and `unique_checks` are off.
+    pub fn skips_checks(self) -> bool {
+        const BOTH: i64 = 1 << 26 | 1 << 27;
+        // SAFETY: the session is this thread's.
+        unsafe { test_options(self, BOTH) == BOTH }
+    }
+
+    /// Whether its transaction reads one snapshot throughout.
+    pub fn repeats_reads(self) -> bool {
+        const REPEATABLE_READ: c_int = 2;
+        // SAFETY: the session is this thread's.
+        unsafe { isolation(self) >= REPEATABLE_READ }
     }
 
     pub fn has_locked_tables(self) -> bool {

@@ -36,6 +36,7 @@ unsafe impl Sync for Variable {}
 pub struct Known {
     pub sql_mode: Variable,
     pub enforce_storage_engine: Variable,
+    pub binlog_row_image: Variable,
     sql_log_bin: Variable,
     innodb_strict_mode: Variable,
     in_transaction: Variable,
@@ -44,6 +45,7 @@ pub struct Known {
 pub static KNOWN: LazyLock<Known> = LazyLock::new(|| Known {
     sql_mode: Variable::named("sql_mode"),
     enforce_storage_engine: Variable::named("enforce_storage_engine"),
+    binlog_row_image: Variable::named("binlog_row_image"),
     sql_log_bin: Variable::named("sql_log_bin"),
     innodb_strict_mode: Variable::named("innodb_strict_mode"),
     in_transaction: Variable::named("in_transaction"),

@@ -1,14 +1,17 @@
-//! Closes the connections of a replica's server that has been replaced, never during a statement, a transaction or
-//! `LOCK TABLES` (rule M13).
+//! Closes the connections of a replica's server that has been replaced, never during a statement or `LOCK TABLES`. One
+//! that still follows leaves transactions alone (rule M13), and one that does not only those with a snapshot (rule M20).
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ipc::sys::{sleep, uptime};
+use mywire::sql::tokens;
 
-use crate::descriptors::{self, Kind};
+use super::positions;
+use crate::descriptors::{self, Client, Kind};
+use crate::server::commands;
 use crate::server::symbols::Session;
 use crate::server::variables::is_in_transaction;
 use crate::shim::Shim;
@@ -29,9 +32,14 @@ pub(super) fn start(shim: &'static Shim) {
     spawn(move || {
         loop {
             sleep(LOOK_EVERY_MS);
+            positions::guard_status(shim);
             if shim.board.closes_idle.load(Relaxed) {
-                descriptors::for_each_client(|fd, idle_since: &AtomicU64| {
-                    if uptime().saturating_sub(idle_since.load(Relaxed)) >= IDLE_MS {
+                let is_stale = shim.board.closes_stale.load(Relaxed);
+                descriptors::for_each_client(|fd, client| {
+                    let since = client.idle_since.load(Relaxed);
+                    let is_unused = uptime().saturating_sub(since) >= IDLE_MS
+                        && !client.is_in_transaction.load(Relaxed);
+                    if is_unused || is_stale && since != BUSY {
                         close(fd);
                     }
                 });
@@ -49,7 +57,17 @@ pub(super) fn has_client() -> bool {
 }
 
 pub(super) fn begin_statement() {
-    set_idle_since(BUSY);
+    if let Some(client) = client() {
+        client.idle_since.store(BUSY, Relaxed);
+    }
+}
+
+pub(super) fn end_statement(session: Session) {
+    if let Some(client) = client() {
+        let has_only_begun = commands::BEGIN.contains(&session.command())
+            && !tokens(session.statement()).any(|token| token.is("SNAPSHOT"));
+        client.has_only_begun.store(has_only_begun, Relaxed);
+    }
 }
 
 /// A failed ping makes a pool reconnect without an error.
@@ -61,8 +79,17 @@ pub fn before_reply(shim: &Shim, fd: c_int) {
 }
 
 pub(super) fn end_command(shim: &Shim, session: Session) {
-    let is_idle = has_client() && is_free(session) && set_idle_since(uptime());
-    if is_idle && shim.board.closes_busy.load(Relaxed) {
+    let Some(client) = client() else { return };
+    let in_transaction = is_in_transaction(session);
+    let has_snapshot =
+        in_transaction && session.repeats_reads() && !client.has_only_begun.load(Relaxed);
+    if has_snapshot || session.has_locked_tables() {
+        return;
+    }
+    client.is_in_transaction.store(in_transaction, Relaxed);
+    client.idle_since.store(uptime(), Relaxed);
+    let closes = if in_transaction { &shim.board.closes_stale } else { &shim.board.closes_busy };
+    if closes.load(Relaxed) {
         close(CLIENT.get());
     }
 }
@@ -71,11 +98,9 @@ fn is_free(session: Session) -> bool {
     !is_in_transaction(session) && !session.has_locked_tables()
 }
 
-/// Returns whether this thread has a client.
-fn set_idle_since(time: u64) -> bool {
-    let Some((_, Kind::Client(idle_since))) = descriptors::get(CLIENT.get()) else { return false };
-    idle_since.store(time, Relaxed);
-    true
+fn client() -> Option<Arc<Client>> {
+    let Some((_, Kind::Client(client))) = descriptors::get(CLIENT.get()) else { return None };
+    Some(client)
 }
 
 /// What was sent is still delivered, and the server ends the session as if its client had left.

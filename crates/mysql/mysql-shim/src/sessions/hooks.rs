@@ -8,7 +8,8 @@ use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::phase::{self, Phase};
-use super::{drain, engines, notes, read_only, refusals, service};
+use super::{bulk_inserts, drain, engines, notes, read_only, refusals, row_images, service};
+use crate::server::commands;
 use crate::server::symbols::{Session, is_series_10, required};
 use crate::shim::{self, Shim};
 use crate::support::fatal;
@@ -27,6 +28,7 @@ const OWN_KEYS: c_uint = 1 << 30;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
+    OpeningTables,
     Commit,
     /// The statement may be part of another.
     StatementEnd,
@@ -37,7 +39,8 @@ enum Stage {
 }
 
 /// With the source file that enters each. Other files only return to a stage.
-const STAGES: [(&CStr, &str, Stage); 6] = [
+const STAGES: [(&CStr, &str, Stage); 7] = [
+    (c"stage_opening_tables", "sql_base.cc", Stage::OpeningTables),
     (c"stage_commit", "", Stage::Commit),
     (c"stage_commit_implicit", "", Stage::Commit),
     (c"stage_starting_cleanup", "sql_parse.cc", Stage::StatementEnd),
@@ -168,11 +171,27 @@ fn enter(stage: Option<Stage>) {
     });
     let Some(stage) = stage.filter(|stage| *stage != Stage::Commit) else { return };
     let Some((shim, session)) = context(2) else { return };
+    if stage == Stage::OpeningTables {
+        if !shim.setup.is_replica && commands::INSERTING.contains(&session.command()) {
+            row_images::widen(session);
+            bulk_inserts::on_insert(session);
+        }
+        return;
+    }
     let only = (stage == Stage::StatementEnd).then(|| session.command());
+    if only
+        .is_some_and(|kind| session.has_failed() || commands::ROLLBACK_TO_SAVEPOINT.contains(&kind))
+    {
+        bulk_inserts::on_undo(session);
+    }
+    bulk_inserts::end_statement(session);
+    row_images::restore(session);
     refusals::end_statement();
     engines::restore(session, only);
     notes::end(shim, only);
-    if stage == Stage::CommandEnd {
-        drain::end_command(shim, session);
+    match stage {
+        Stage::StatementEnd => drain::end_statement(session),
+        Stage::CommandEnd => drain::end_command(shim, session),
+        _ => {}
     }
 }

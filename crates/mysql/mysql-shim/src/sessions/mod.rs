@@ -1,13 +1,17 @@
-//! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals` and `engines` on every server, `notes`
-//! on a writer, `read_only` and `drain` on a replica. `service` runs the daemon's own sessions.
+//! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals` and `engines` on every server;
+//! `row_images`, `bulk_inserts` and `notes` on a writer; `read_only`, `positions` and `drain` on a replica. `service` runs the
+//! daemon's own sessions.
 
+mod bulk_inserts;
 pub mod drain;
 mod engines;
 mod hooks;
 pub mod notes;
 pub mod phase;
+mod positions;
 mod read_only;
 pub mod refusals;
+mod row_images;
 mod service;
 
 use crate::server::variables;
@@ -20,7 +24,9 @@ pub fn install(shim: &'static Shim) {
     engines::install();
     if shim.setup.is_replica {
         read_only::install();
+        positions::hide_binlog();
         drain::start(shim);
+        crate::support::spawn(|| shim.cache.take_over());
     } else {
         // The daemon counts recovery as a statement.
         shim.stream.sender().note(mysql_seam::Note::End(0));

@@ -6,7 +6,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use mysql_seam::Note;
+use mywire::sql::tokens;
 
+use super::bulk_inserts;
 use super::phase::{self, Phase};
 use crate::server::commands;
 use crate::server::symbols::{Session, functions};
@@ -67,8 +69,22 @@ fn begin(shim: &Shim, session: Session, is_unlogged: bool) {
 pub(super) fn on_write(shim: &Shim, session: Session) {
     let command = session.command();
     let is_definition = phase::get() == Phase::Running && commands::commits_implicitly(command);
-    if is_definition || XA.contains(&command) || !is_logged(session) {
-        begin(shim, session, false);
+    let commits_doubt = bulk_inserts::is_in_doubt(session) && !commands::DML.contains(&command);
+    if is_definition || commits_doubt || XA.contains(&command) || !is_logged(session) {
+        begin(shim, session, commits_doubt);
+    }
+}
+
+/// The session's statement has failed. One that replaces something, or drops a database, may have removed more than it logs.
+pub(super) fn on_error(session: Session, code: u32) {
+    const NO_SUCH_DATABASE: u32 = 1008;
+    let Some((shim, command)) = shim::get().zip(noted()) else { return };
+    let replaces = || {
+        let words: Vec<_> = tokens(session.statement()).collect();
+        words.windows(2).any(|pair| pair[0].is("OR") && pair[1].is("REPLACE"))
+    };
+    if commands::DROP_DATABASE.contains(&command) && code != NO_SUCH_DATABASE || replaces() {
+        begin(shim, session, true);
     }
 }
 

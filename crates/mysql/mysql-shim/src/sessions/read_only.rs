@@ -9,13 +9,15 @@ use crate::support::fatal;
 /// Where a security context has the account's name, and its global privileges.
 const ACCOUNT_AT: usize = 24;
 const PRIVILEGES_AT: usize = 1712;
+const REPLICATION_SLAVE: u64 = 1 << 19;
 const READ_ONLY_ADMIN: u64 = 1 << 33;
 /// With these two flags, `read_only` refuses a kind of statement outright.
-const CHANGES_A_DATABASE: c_uint = 1 | 1 << 23;
+pub(super) const CHANGES_A_DATABASE: c_uint = 1 | 1 << 23;
 const REFUSED: &str = "binlog change_master start_slave stop_slave start_all_slaves stop_all_slaves shutdown \
                        install_plugin uninstall_plugin create_server alter_server drop_server create_udf \
                        create_user alter_user rename_user drop_user create_role drop_role grant grant_role \
-                       revoke revoke_all revoke_role create_view drop_view create_trigger drop_trigger";
+                       revoke revoke_all revoke_role create_view drop_view create_trigger drop_trigger \
+                       show_binlog_status show_binlogs show_binlog_events";
 
 functions! {
     fn account(session: Session, length: &mut usize) -> *mut u8 = c"thd_priv_user";
@@ -37,13 +39,14 @@ pub fn install() {
     plugins::show_as_on(c"InnoDB", c"innodb_read_only");
 }
 
-/// Takes the exemption from whoever the session acts as now: its user, a role or a routine's definer.
+/// Takes the exemption, and the right to read the binary log, from whoever the session acts as now: its user, a role or a routine's definer.
 pub fn enforce(session: Session) {
     // SAFETY: `install` has checked the layout, and the context belongs to this thread.
     unsafe {
         let name = account(session, &mut 0);
         if !name.is_null() && !session.is_replaying() {
-            *name.add(PRIVILEGES_AT - ACCOUNT_AT).cast::<u64>() &= !READ_ONLY_ADMIN;
+            *name.add(PRIVILEGES_AT - ACCOUNT_AT).cast::<u64>() &=
+                !(READ_ONLY_ADMIN | REPLICATION_SLAVE);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use mysql_seam::refusal::explain;
 use mysql_seam::tables;
 
+use super::{bulk_inserts, notes};
 use crate::server::symbols::{Session, required};
 use crate::support::Outcome;
 
@@ -55,7 +56,7 @@ pub fn end_statement() {
     REFUSAL.set(None);
 }
 
-/// Changes only the number and the wording of an error.
+/// Changes only the number and the wording of an error, and tells those who follow the statement.
 unsafe extern "C" fn report(code: c_uint, message: *const c_char, flags: c_ulong) {
     let Some(server_report) = SERVER_REPORT.get() else { return };
     let improve = |session: Session| match REFUSAL.take() {
@@ -67,7 +68,12 @@ unsafe extern "C" fn report(code: c_uint, message: *const c_char, flags: c_ulong
         }
     };
     let is_error = flags & NOT_AN_ERROR == 0 && !message.is_null();
-    let better = Session::current().filter(|_| is_error).and_then(improve);
+    let failed = Session::current().filter(|_| is_error);
+    if let Some(session) = failed {
+        bulk_inserts::on_undo(session);
+        notes::on_error(session, code);
+    }
+    let better = failed.and_then(improve);
     let (code, message) =
         better.as_ref().map_or((code, message), |(code, text)| (*code, text.as_ptr()));
     // SAFETY: the message outlives the call.

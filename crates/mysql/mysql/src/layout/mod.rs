@@ -15,6 +15,7 @@ use daemon::directory;
 pub use files::{OldBinlogs, path_in};
 use innodb::log::{FreshLog, PageId};
 use innodb::page::{self, PAGE_BYTES};
+use rustix::fs::SeekFrom;
 
 use crate::catalog::lock;
 use crate::storage::{Stop, Storage};
@@ -164,4 +165,12 @@ pub fn list(data: &Path) -> std::io::Result<Vec<Vec<u8>>> {
 
 pub fn is_space(path: &[u8]) -> bool {
     path == b"ibdata1" || path.ends_with(b".ibd")
+}
+
+/// The pages that a tablespace's file has.
+pub fn cached_pages(file: &fs::File) -> Vec<u32> {
+    let next = |from: u64| rustix::fs::seek(file, SeekFrom::Data(from * PAGE_BYTES as u64)).ok();
+    let number = |at: u64| at / PAGE_BYTES as u64;
+    let pages = std::iter::successors(next(0).map(number), |page| next(page + 1).map(number));
+    pages.map(|page| page as u32).collect()
 }

@@ -1,17 +1,15 @@
 //! Cuts one file of the binary log into groups of events: transactions, and statements that stand alone. Pure.
-//!
-//! ```text
-//! event   time (4)  kind (1)  server (4)  length (4)  end in the file (4)  flags (2)  body  [checksum (4)]
-//! ```
+
+use std::collections::BTreeMap;
+
+use crate::events::{COMPRESSED_QUERY, HEADER_BYTES, KIND_AT, LENGTH_AT, QUERY, Query};
 
 const MAGIC: &[u8] = b"\xfebin";
 pub const FIRST_EVENT_AT: u32 = 4;
-const HEADER_BYTES: usize = 19;
-const KIND_AT: usize = 4;
-const LENGTH_AT: usize = 9;
+const SERVER_AT: usize = 5;
 const END_AT: usize = 13;
 const CHECKSUM_BYTES: usize = 4;
-/// In the body of a format description, of a GTID event, and of a query.
+/// In the body of a format description, and of a GTID event.
 const STARTED_AT: usize = 52;
 const GTID_FLAGS_AT: usize = 12;
 const DOMAIN_AT: usize = 8;
@@ -19,11 +17,9 @@ const STANDS_ALONE: u8 = 1;
 const HAS_COMMIT_ID: u8 = 2;
 const IS_TRANSACTIONAL: u8 = 4;
 const MAY_RUN_EARLY: u8 = 8;
-const QUERY_HEAD_BYTES: usize = 13;
 /// Among a query's settings if it has used the time zone, and that was the host's.
 const HOST_TIME_ZONE: &[u8] = b"\x05\x06SYSTEM";
 
-const QUERY: u8 = 2;
 const STOP: u8 = 3;
 const ROTATE: u8 = 4;
 const FORMAT: u8 = 15;
@@ -33,7 +29,6 @@ const ANNOTATION: u8 = 160;
 const CHECKPOINT: u8 = 161;
 const GTID: u8 = 162;
 const GTID_LIST: u8 = 163;
-const COMPRESSED_QUERY: u8 = 165;
 
 /// Transactions are joined up to this size.
 const JOINED_BYTES_MAX: usize = 32 << 10;
@@ -66,6 +61,9 @@ pub struct Splitter {
     group: Option<Group>,
     /// Whether the server has gone on to another file.
     pub is_rotated: bool,
+    /// The server and the number of each domain's last whole group, and of the group that is open.
+    gtids: BTreeMap<u32, (u32, u64)>,
+    open_gtid: Option<(u32, (u32, u64))>,
 }
 
 fn number(event: &[u8], at: usize) -> Option<u32> {
@@ -76,6 +74,15 @@ impl Splitter {
     /// The bytes taken so far.
     pub fn length(&self) -> u64 {
         self.at + self.pending.len() as u64
+    }
+
+    /// The GTID position after the whole groups so far.
+    pub fn position(&self) -> String {
+        let gtids = self
+            .gtids
+            .iter()
+            .map(|(domain, (server, number))| format!("{domain}-{server}-{number}"));
+        gtids.collect::<Vec<_>>().join(",")
     }
 
     pub fn is_in_large_group(&self) -> bool {
@@ -98,6 +105,7 @@ impl Splitter {
             // MariaDB 11.8 leaves out the position inside a transaction.
             number(event, END_AT).filter(|end| [0, self.at as u32].contains(end))?;
             if self.add(event)? {
+                self.gtids.extend(self.open_gtid.take());
                 groups.push(Group { end: self.at, ..self.group.take().unwrap_or_default() });
             }
         }
@@ -112,13 +120,24 @@ impl Splitter {
         let (body, kind) = (event.get(HEADER_BYTES..)?, event[KIND_AT]);
         let group = match (kind, &mut self.group) {
             (FORMAT, None) => return self.describe(whole).map(|()| true),
-            (STOP | ROTATE | CHECKPOINT | GTID_LIST, None) => {
+            (GTID_LIST, None) => {
+                // A count, then domain (4), server (4) and number (8). The last one of a domain is its newest.
+                let count = number(body, 0)? & 0x0fff_ffff;
+                for gtid in body[4..].as_chunks::<16>().0.iter().take(count as usize) {
+                    let last = (number(gtid, 4)?, u64::from_le_bytes(*gtid.last_chunk()?));
+                    self.gtids.insert(number(gtid, 0)?, last);
+                }
+                return Some(true);
+            }
+            (STOP | ROTATE | CHECKPOINT, None) => {
                 self.is_rotated |= kind == ROTATE;
                 return Some(true);
             }
             (ANNOTATION, _) => return Some(false),
             (GTID, open) => {
                 let stands_alone = body.get(GTID_FLAGS_AT)? & STANDS_ALONE != 0;
+                let last = (number(event, SERVER_AT)?, u64::from_le_bytes(*body.first_chunk()?));
+                self.open_gtid = Some((number(body, DOMAIN_AT)?, last));
                 let obstacle =
                     open.is_some().then_some("a transaction in the binary log has no end");
                 open.insert(Group { stands_alone, obstacle, ..Group::default() })
@@ -196,17 +215,14 @@ impl Group {
     }
 
     fn add_query(&mut self, body: &[u8]) -> Option<bool> {
-        let (&[.., database_bytes, error_low, error_high, low, high], rest) =
-            body.split_first_chunk::<QUERY_HEAD_BYTES>()?;
-        let settings_bytes = usize::from(u16::from_le_bytes([low, high]));
-        let text = rest.get(settings_bytes + usize::from(database_bytes) + 1..)?;
-        if [error_low, error_high] != [0, 0] {
+        let Query { has_failed, settings, text } = Query::parse(body)?;
+        if has_failed {
             self.obstacle = Some("a statement failed halfway on the writer");
         }
         let has = |bytes: &[u8], part: &[u8]| {
             bytes.windows(part.len()).any(|found| found.eq_ignore_ascii_case(part))
         };
-        if has(&rest[..settings_bytes], HOST_TIME_ZONE) && has(text, b"ALTER") {
+        if has(settings, HOST_TIME_ZONE) && has(text, b"ALTER") {
             self.obstacle = Some("an ALTER has used the time zone of the writer's host");
         }
         self.statements.push(text.to_vec());
@@ -238,6 +254,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::events::QUERY_HEAD_BYTES;
 
     /// A transaction, a statement, and the beginning of another transaction.
     fn file() -> Vec<u8> {
@@ -299,6 +316,8 @@ mod tests {
             prop_assert_eq!(groups.iter().map(|group| group.events.len()).collect::<Vec<_>>(), [0, 3, 2]);
             prop_assert_eq!(&groups[2].statements, &[b"DROP TABLE t"]);
             prop_assert_eq!(splitter.length(), file.len() as u64);
+            let (server, ones) = (u32::from_le_bytes([GTID; 4]), u64::from_le_bytes([1; 8]));
+            prop_assert_eq!(splitter.position(), format!("{}-{server}-{ones},{}-{server}-{}", ones as u32, 4 * ones as u32, 4 * ones));
         }
 
         #[test]

@@ -1,5 +1,6 @@
-//! Acts as the replication source of one server. It gets the groups that are safe to replay, as one endless file.
+//! Acts as the replication source of one server. It gets the groups that are safe to replay, as one endless stream.
 
+use std::collections::BTreeMap;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -8,25 +9,28 @@ use anyhow::{Context as _, bail, ensure};
 use mywire::server::{Column, Connection, Reply};
 use types::Lsn;
 
-use super::binlog::{self, FIRST_EVENT_AT, Group};
+use super::binlog::{self, Group};
 use super::statements::{Replay, judge};
+use super::stream::Stream;
 use super::tail::{Tail, Unreachable};
 use crate::catalog::lock;
+use crate::compare::{Changes, Risk, TableName, least_risk};
 use crate::create::random_password;
 use crate::progress::{Place, Progress};
+use crate::server::Reconnecting;
 use crate::storage::Members;
 
-/// The name under which the server knows the stream.
-pub const FILE: &str = "volume.000001";
 /// Between two questions to storage: after a few commits, and when there are many or none.
 const POLL_SOON: Duration = Duration::from_millis(8);
 const POLL_LATER: Duration = Duration::from_millis(25);
-const MANY_BYTES: u32 = 8 << 10;
+const MANY_BYTES: u64 = 8 << 10;
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
-const BUFFERED_BYTES_MAX: u32 = 1 << 20;
+const BUFFERED_BYTES_MAX: u64 = 1 << 20;
 /// Up to this lag, transactions are joined, which takes less CPU. Beyond it they stay apart, to run in parallel.
 const JOINED_LAG_MAX: Duration = Duration::from_millis(300);
+/// A table's definition is known once the server has replayed the DDL that it was given.
+const DEFINED_WITHIN: Duration = Duration::from_secs(2);
 const QUERY: u8 = 3;
 const DUMP: u8 = 0x12;
 
@@ -51,8 +55,14 @@ pub struct Feed<'a> {
     progress: &'a Mutex<Progress>,
     is_over: &'a dyn Fn() -> bool,
     /// The end of the stream, and of what has left the buffer.
-    sent: u32,
-    flushed: u32,
+    sent: Stream,
+    flushed: u64,
+    /// The format description with which each file of the stream begins.
+    format: Vec<u8>,
+    session: Reconnecting,
+    /// What the server has said since the last DDL about its versioned tables, and whether it may lack that DDL.
+    risks: BTreeMap<TableName, Option<Risk>>,
+    has_new_ddl: bool,
     /// The last group and its end, which the next may be joined to.
     held: Option<(Group, Place)>,
 }
@@ -61,7 +71,7 @@ impl<'a> Feed<'a> {
     /// Waits for the server. MariaDB replicates only over TCP; other local users do not have the password.
     pub fn accept(
         sockets: &Sockets,
-        password: &str,
+        (password, session): (&str, Reconnecting),
         progress: &'a Mutex<Progress>,
         is_over: &'a dyn Fn() -> bool,
     ) -> anyhow::Result<Feed<'a>> {
@@ -77,8 +87,12 @@ impl<'a> Feed<'a> {
                         server,
                         progress,
                         is_over,
-                        sent: FIRST_EVENT_AT,
+                        sent: Stream::default(),
                         flushed: 0,
+                        format: Vec::new(),
+                        session: session.within(DEFINED_WITHIN),
+                        risks: BTreeMap::new(),
+                        has_new_ddl: false,
                         held: None,
                     });
                 }
@@ -95,15 +109,15 @@ impl<'a> Feed<'a> {
         members: &Members,
         changes_ddl: bool,
     ) -> anyhow::Result<()> {
-        self.send(&binlog::announcement(FILE));
-        self.send(tail.splitter.format.as_deref().unwrap_or_default());
+        self.format = tail.splitter.format.clone().unwrap_or_default();
+        self.begin_file();
         let was_busy = (!tail.activity.is_quiet())
             .then_some("a statement may have been running when it started");
         let ddl_obstacle =
             was_busy.or(changes_ddl.then_some("its parameters may change what DDL does"));
         let mut durable = (tail.read_at, Instant::now());
         while !(self.is_over)() {
-            let (before, is_read) = (self.sent, tail.read_at == durable.0);
+            let (before, is_read) = (self.sent.end, tail.read_at == durable.0);
             let polled =
                 members.survey(durable.0).context(Unreachable).and_then(|(route, newest)| {
                     let learned = Instant::now();
@@ -126,7 +140,7 @@ impl<'a> Feed<'a> {
                 Err(error) if error.is::<Unreachable>() => tracing::debug!("{error:#}"),
                 Err(error) => return Err(error),
             }
-            let is_light = self.sent - before < MANY_BYTES && durable.1.elapsed() < IDLE_AFTER;
+            let is_light = self.sent.end - before < MANY_BYTES && durable.1.elapsed() < IDLE_AFTER;
             std::thread::sleep(if is_light { POLL_SOON } else { POLL_LATER });
         }
         Ok(())
@@ -142,8 +156,19 @@ impl<'a> Feed<'a> {
         if let Some(why) = group.obstacle {
             bail!(why);
         }
+        let (mut changes, mut is_ddl) = (Changes::default(), false);
+        group.events.iter().for_each(|event| _ = changes.add(event));
+        for (table, risk) in changes.risks {
+            let least = self.least_risk(table, durable)?;
+            ensure!(
+                least.is_none_or(|least| risk < least),
+                "a cascade or a partial row may have changed the history of a versioned table"
+            );
+        }
         for statement in &group.statements {
-            match judge(statement) {
+            let replay = judge(statement);
+            is_ddl |= replay != Replay::Control;
+            match replay {
                 Replay::Control => {}
                 Replay::Different(why) => bail!(why),
                 _ if let Some(why) = ddl_obstacle => bail!(why),
@@ -151,7 +176,13 @@ impl<'a> Feed<'a> {
                 Replay::Same => {}
             }
         }
-        let progress = lock(self.progress);
+        if is_ddl {
+            self.risks.clear();
+            self.has_new_ddl = true;
+        }
+        let mut progress = lock(self.progress);
+        progress.definitions += u64::from(is_ddl);
+        progress.changed.extend(changes.tables);
         let may_join =
             progress.limit.is_none() && progress.lag(Instant::now()) < Some(JOINED_LAG_MAX);
         drop(progress);
@@ -166,6 +197,32 @@ impl<'a> Feed<'a> {
         Ok(())
     }
 
+    /// Asks the server about a table that may be versioned.
+    fn least_risk(
+        &mut self,
+        table: TableName,
+        durable: (Lsn, Instant),
+    ) -> anyhow::Result<Option<Risk>> {
+        if let Some(known) = self.risks.get(&table) {
+            return Ok(*known);
+        }
+        if std::mem::take(&mut self.has_new_ddl) {
+            self.release(durable).and_then(|()| self.flush())?;
+            let begun = Instant::now();
+            while !lock(self.progress).is_idle() {
+                ensure!(begun.elapsed() < DEFINED_WITHIN, "replay of DDL is slow");
+                std::thread::sleep(POLL_SOON);
+            }
+        }
+        let least = least_risk(&mut self.session.open()?, &table)?;
+        Ok(*self.risks.entry(table).or_insert(least))
+    }
+
+    fn begin_file(&mut self) {
+        self.send(&binlog::announcement(&self.sent.file()));
+        self.send(&self.format.clone());
+    }
+
     fn release(&mut self, durable: (Lsn, Instant)) -> anyhow::Result<()> {
         let Some((group, end)) = self.held.take() else { return Ok(()) };
         let mut progress = lock(self.progress);
@@ -177,15 +234,17 @@ impl<'a> Feed<'a> {
             progress = lock(self.progress);
         }
         progress.place = end;
+        if !group.events.is_empty() && self.sent.rotate() {
+            self.begin_file();
+        }
         for mut event in group.events {
-            self.sent =
-                self.sent.checked_add(event.len() as u32).context("it has replayed 4 GiB")?;
-            binlog::place(&mut event, self.sent);
+            let end = self.sent.advance(event.len());
+            binlog::place(&mut event, end);
             self.send(&event);
-            progress.on_sent(self.sent, durable, Instant::now());
+            progress.on_sent(self.sent.end, durable, Instant::now());
         }
         drop(progress);
-        if self.sent - self.flushed > BUFFERED_BYTES_MAX { self.flush() } else { Ok(()) }
+        if self.sent.end - self.flushed > BUFFERED_BYTES_MAX { self.flush() } else { Ok(()) }
     }
 
     fn send(&mut self, event: &[u8]) {
@@ -193,7 +252,7 @@ impl<'a> Feed<'a> {
     }
 
     fn flush(&mut self) -> anyhow::Result<()> {
-        self.flushed = self.sent;
+        self.flushed = self.sent.end;
         self.server.flush().context("its replication was interrupted")
     }
 }

@@ -6,20 +6,21 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use mywire::quote;
 use types::Lsn;
 
 use super::binlog::FIRST_EVENT_AT;
-use super::feed::{self, Feed, Sockets};
+use super::feed::{Feed, Sockets};
 use super::pin::Pinned;
 use super::policy::WastedStart;
+use super::retire;
+use super::stream::{self, Stream};
 use super::tail::Tail;
 use crate::catalog::lock;
 use crate::create::random_password;
 use crate::host::Host;
 use crate::layout;
 use crate::progress::Progress;
-use crate::server::{Reconnecting, Role, Server};
+use crate::server::{Predecessor, Reconnecting, Role, Server};
 use crate::storage::Members;
 
 const ASK_EVERY: Duration = Duration::from_millis(50);
@@ -53,6 +54,9 @@ impl Drop for Home {
 pub struct Follower {
     pub server: Server,
     pub pin: Lsn,
+    pub started: Instant,
+    /// What its successor needs to take over its cache.
+    pub cache: Predecessor,
     pub progress: Arc<Mutex<Progress>>,
     /// How long its start took.
     pub start_time: Duration,
@@ -66,6 +70,7 @@ impl Follower {
     pub fn start(
         host: &Host<'_>,
         (pinned, members): (Pinned, &Arc<Members>),
+        predecessor: Option<Predecessor>,
         check: &(dyn Fn() -> anyhow::Result<()> + Sync),
     ) -> anyhow::Result<Follower> {
         let (begun, number) = (Instant::now(), host.servers_started.fetch_add(1, Relaxed));
@@ -75,7 +80,8 @@ impl Follower {
         let log = (innodb_lsn, host.settings.log_bytes);
         let layout = layout::build(&home.0, &storage, log, &|| check().is_err())?;
         let (mut server, _) =
-            Server::start(host, &storage, layout, Role::Replica(number)).context(CannotStart)?;
+            Server::start(host, &storage, layout, (Role::Replica(number), predecessor))
+                .context(CannotStart)?;
         server.board.set_lease(Duration::MAX);
         match server.wait_ready(&mut || check()) {
             Err(error) if !server.board.has_recovered.load(Relaxed) => {
@@ -88,6 +94,8 @@ impl Follower {
         let follower = Follower {
             server,
             pin: at,
+            started: begun,
+            cache: Predecessor { data: home.0.join(layout::DATA), pin: at, innodb_lsn },
             progress,
             start_time: begun.elapsed(),
             wasted_start: WastedStart::default(),
@@ -109,26 +117,32 @@ impl Follower {
     ) -> anyhow::Result<()> {
         let (sockets, password) = (Arc::clone(&self.sockets), random_password()?);
         // Recovery has committed exactly the transactions in the pinned binary log.
+        let position = tail.splitter.position();
         let start = format!(
-            "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; \
+            "SET GLOBAL gtid_slave_pos = '{position}'; \
              CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'sixfold', \
              master_password = '{password}', master_ssl = 0, master_ssl_verify_server_cert = 0, master_use_gtid = no, \
              master_log_file = '{}', master_log_pos = {FIRST_EVENT_AT}, master_connect_retry = 1; START SLAVE",
-            feed::FILE
+            Stream::default().file()
         );
+        let session = self.server.session();
         self.spawn("feed", move |progress, is_over| {
-            Feed::accept(&sockets, &password, progress, is_over)?.run(tail, &members, changes_ddl)
+            Feed::accept(&sockets, (&password, session), progress, is_over)?.run(
+                tail,
+                &members,
+                changes_ddl,
+            )
         })?;
         // Only recovery reads the writer's older logs.
         self.server.board.binlogs_missing_below.store(0, Relaxed);
+        let (session, board) = (self.server.session(), Arc::clone(&self.server.board));
+        let (progress, alive) = (Arc::clone(&self.progress), self.server.alive());
+        let retire = move || retire::run(session, &progress, &board, &alive);
+        std::thread::Builder::new().name("retire".to_owned()).spawn(retire)?;
         let mut session = self.server.session();
         self.spawn("follow", move |progress, is_over| {
             let registered = session.query(LAST_REGISTERED).ok();
             session.query(&start).context("cannot start replication")?;
-            let own = session.query("SHOW MASTER STATUS")?;
-            session
-                .query(&format!("PURGE BINARY LOGS TO {}", quote(own.value().unwrap_or_default())))
-                .ok();
             for round in (0u64..).take_while(|_| !is_over()) {
                 ask_position(&mut session, progress)?;
                 if round.is_multiple_of(8) {
@@ -161,6 +175,16 @@ impl Follower {
         lock(&self.progress).lag(Instant::now())
     }
 
+    /// Tells its sessions how far it is (rule M20).
+    pub fn show_lag(&self) {
+        let (progress, board, now) = (lock(&self.progress), &self.server.board, Instant::now());
+        let lag = progress.lag(now);
+        let silence = || now.duration_since(progress.polled.unwrap_or(self.started));
+        board.lag_ms.store(lag.unwrap_or_else(silence).as_millis() as u64, Relaxed);
+        board.is_lag_unknown.store(lag.is_none(), Relaxed);
+        board.has_stopped.store(progress.stopped.is_some(), Relaxed);
+    }
+
     /// Repeats what users have set with `SET GLOBAL` on the server that this one replaces.
     pub fn inherit_settings(&self, old: &Follower) -> Result<(), mywire::Error> {
         let changed = old.server.session().within(ANSWER_WITHIN).query(
@@ -189,7 +213,8 @@ fn ask_position(session: &mut Reconnecting, progress: &Mutex<Progress>) -> anyho
     let (was_connected, asked) = (lock(progress).polled.is_some(), Instant::now());
     let status = session.query("SHOW SLAVE STATUS")?;
     let text = |column| status.get(column).unwrap_or_default();
-    lock(progress).on_applied(text("Exec_Master_Log_Pos").parse().unwrap_or(0), asked);
+    let applied = stream::position(text("Relay_Master_Log_File"), text("Exec_Master_Log_Pos"));
+    lock(progress).on_applied(applied.unwrap_or(0), asked);
     ensure!(text("Last_SQL_Errno") == "0", "replication failed: {}", text("Last_SQL_Error"));
     let is_reading = match text("Slave_IO_Running") {
         "Connecting" => !was_connected,

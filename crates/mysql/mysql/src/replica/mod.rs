@@ -4,29 +4,34 @@
 //! Where replay could give another result or takes too long, and when the pin has grown old, it starts another server
 //! on a new pin, and lets the first drain.
 //!
-//! Reading order: `binlog`, `statements`, `tail` and `feed` (the log's way from storage to a server), `pin`, `follow`
-//! (one server), `port`, `policy` and `servers`.
+//! Reading order: `binlog`, `statements`, `tail`, `stream` and `feed` (the log's way from storage to a server), `pin`,
+//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `servers` and `audit`.
 
+mod audit;
 mod binlog;
 mod feed;
 mod follow;
+mod hold;
 mod pin;
 mod policy;
 mod port;
+mod retire;
 mod servers;
 mod statements;
+mod stream;
 mod tail;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use audit::Audit;
 use daemon::role::{Candidate as _, End};
 use daemon::signals::{asked_to_stop, check_stop};
 use daemon::{HeartbeatThread, ReplicaHeartbeat};
 use follow::CannotStart;
-use pin::Pins;
+use pin::{NoBinlog, Pins};
 use port::Port;
-use registry::{InstanceRole, ProblemCode};
+use registry::{InstanceRole, ProblemCode, StartObstacle};
 use servers::Servers;
 use types::VolumeId;
 use volume::patiently;
@@ -36,6 +41,7 @@ use crate::layout;
 
 /// The pause before another try, so that a fault that repeats itself does not take the host.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+const TURN_BINLOG_ON: &str = "remove the writer's parameter log_bin=OFF and reboot the writer";
 /// Starts that may fail in a row. One can, as when its pin falls into `RESET MASTER`.
 const FAILURES_MAX: u32 = 2;
 
@@ -47,10 +53,8 @@ pub fn run(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<End> {
         host.programs.check_again()?;
         let heartbeat = Arc::new(attach(host, volume)?);
         let heartbeat_thread = HeartbeatThread::start(Arc::clone(&heartbeat))?;
-        let port = Port::open(host.config)?;
-        let Err(why) = Servers::start(host, &heartbeat, &port).and_then(Servers::run);
-        drop(port);
-        host.lag.set(-1);
+        start_audit(host, &heartbeat)?;
+        let why = serve(host, &heartbeat)?;
         if asked_to_stop() {
             return Ok(End::Asked);
         }
@@ -70,6 +74,42 @@ pub fn run(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<End> {
         std::thread::sleep(RETRY_AFTER);
         heartbeat_thread.hand_over();
     }
+}
+
+/// Returns why its servers have ended. It waits for a writer that keeps a binary log, and can be promoted meanwhile.
+fn serve(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<anyhow::Error> {
+    let mut is_said = false;
+    loop {
+        let port = Port::open(host.config)?;
+        let Err(why) = Servers::start(host, heartbeat, &port).and_then(Servers::run);
+        drop(port);
+        host.lag.set(-1);
+        if !why.is::<NoBinlog>() {
+            return Ok(why);
+        }
+        if !std::mem::replace(&mut is_said, true) {
+            tracing::warn!("this replica cannot start: {why}; {TURN_BINLOG_ON}");
+        }
+        heartbeat.wait_for_start(StartObstacle::new(why.to_string(), TURN_BINLOG_ON.to_owned()));
+        std::thread::sleep(2 * RETRY_AFTER);
+        if let Err(why) = servers::check(heartbeat) {
+            return Ok(why);
+        }
+    }
+}
+
+fn start_audit(host: &Host<'_>, heartbeat: &Arc<ReplicaHeartbeat<Pins>>) -> std::io::Result<()> {
+    let audit = Audit {
+        dir: host.config.dir.clone(),
+        interval: host.settings.replica.compare_interval,
+        heartbeat: Arc::downgrade(heartbeat),
+        shared: Arc::clone(&host.shared),
+        counters: host.audit.clone(),
+    };
+    if audit.interval.is_zero() {
+        return Ok(());
+    }
+    std::thread::Builder::new().name("audit".to_owned()).spawn(|| audit.run()).map(drop)
 }
 
 /// From the answer on, the low-water mark stays at or below where it is now.

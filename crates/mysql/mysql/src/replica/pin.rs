@@ -17,6 +17,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A writer that runs leaves a gap between statements well before this.
 const QUIET_WITHIN: Duration = Duration::from_secs(3);
 
+/// The error of a replica whose writer keeps no binary log.
+#[derive(Debug)]
+pub struct NoBinlog;
+
+impl std::fmt::Display for NoBinlog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("it replays the binary log, which the writer does not keep")
+    }
+}
+
 /// What heartbeats report.
 pub struct Pins {
     /// Of the server that gets new clients, and of the oldest that still has some.
@@ -93,6 +103,7 @@ impl Pinned {
             manifest.series() == host.programs.series(),
             "the writer has yet to upgrade the system tables"
         );
+        ensure!(catalog.has_binlog(), NoBinlog);
         catalog.left_out = layout::is_replication_state;
         drop(catalog);
         Ok(Pinned { at, innodb_lsn, storage: Arc::new(storage) })

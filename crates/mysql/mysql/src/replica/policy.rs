@@ -1,23 +1,17 @@
-//! When a replica moves to a new pin, and how the server that it leaves is drained (rules M7, M13). Pure.
+//! When a replica moves to a new pin, and how the server that it leaves is drained (rules M7, M13, M20, M22). Pure.
 
 use std::time::Duration;
-
-use types::REPLICA_BEHIND_BYTES_MAX;
 
 /// A new server is started when one transaction takes this long, or at this lag.
 const STUCK_MAX: Duration = Duration::from_millis(300);
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// Clients that were passed to a server have arrived by then.
 const ARRIVED_AFTER: Duration = Duration::from_secs(1);
-/// The lag at which a draining server closes idle connections, and the others between transactions: if it still
-/// follows, and if it does not.
+/// The lag at which a draining server closes idle connections, and the others between transactions.
 const IDLE_LAG_MAX: Duration = Duration::from_secs(3);
 const BUSY_LAG_MAX: Duration = Duration::from_secs(60);
-const STOPPED_LAG_MAX: Duration = Duration::from_secs(5);
-/// The same without lag, and when it is ended whatever runs on it.
+/// It closes idle connections after this long in any case.
 const IDLE_DRAIN_MAX: Duration = Duration::from_secs(300);
-const BUSY_DRAIN_MAX: Duration = Duration::from_secs(600);
-const DRAIN_MAX: Duration = Duration::from_secs(6 * 3600);
 /// With so many newer servers, one closes its connections between transactions; with more than twice, it is ended.
 const SUCCESSORS_MAX: usize = 3;
 
@@ -37,6 +31,23 @@ impl WastedStart {
     }
 }
 
+/// What a pin takes, as shares of what it may.
+#[derive(Clone, Copy, Default)]
+pub struct Cost {
+    /// Of the log for which the control plane keeps any pin.
+    pub log: f64,
+    /// Of a storage node's free space; `None` if no pin is kept for longer.
+    pub space: Option<f64>,
+}
+
+impl Cost {
+    /// At 1 the pin is given up.
+    pub fn spent(self) -> f64 {
+        // The control plane does not wait for the replica at its own limit.
+        (self.log * 16.0 / 15.0).min(self.space.unwrap_or(f64::MAX))
+    }
+}
+
 /// What is known of a server.
 #[derive(Clone, Copy, Default)]
 pub struct Facts {
@@ -48,8 +59,11 @@ pub struct Facts {
     pub wasted_start: WastedStart,
     pub has_stopped: bool,
     pub is_over_cache: bool,
-    /// Log written since its pin.
-    pub age_bytes: u64,
+    /// Of its pin.
+    pub age: Duration,
+    pub cost: Cost,
+    /// How long it may keep sessions once it is replaced.
+    pub hold_time: Duration,
     pub clients: u64,
 }
 
@@ -58,20 +72,26 @@ pub enum Drain {
     Wait,
     CloseIdle,
     CloseBusy,
+    /// Also transactions that have no snapshot.
+    CloseStale,
     End,
 }
 
 impl Facts {
     /// Why the server of this instance has to be replaced before long.
     pub fn wear(&self, instance: &str) -> Option<String> {
-        // From 3/8 to 6/8 of what the control plane allows, by name, so that replicas move at different times.
-        let share = u64::from(crc32c::crc32c(instance.as_bytes()) % 1024);
-        let age_max = REPLICA_BEHIND_BYTES_MAX / 8 * 3 / 1024 * (1024 + share);
         if self.is_over_cache {
             return Some("its changed pages exceed --cache-size".to_owned());
         }
-        (self.age_bytes > age_max)
-            .then(|| format!("{} MiB were written since its pin", age_max >> 20))
+        // From 1 to 2, by name, so that replicas move at different times.
+        let factor = 1.0 + f64::from(crc32c::crc32c(instance.as_bytes()) % 1024) / 1024.0;
+        if self.cost.log < factor * 3.0 / 8.0 {
+            None
+        } else if self.cost.space.is_none_or(|space| space > factor / 8.0) {
+            Some("its pin holds too many old page versions".to_owned())
+        } else {
+            (self.age > self.hold_time.mul_f64(factor / 12.0)).then(|| "its pin is old".to_owned())
+        }
     }
 
     /// Whether a new server would probably be current sooner.
@@ -82,23 +102,16 @@ impl Facts {
 
     /// For a server that was replaced so long ago.
     pub fn drain(&self, since: Duration, successors: usize) -> Drain {
-        let is_older = |sixteenths| self.age_bytes > REPLICA_BEHIND_BYTES_MAX / 16 * sixteenths;
-        let lag_max = if self.has_stopped { STOPPED_LAG_MAX } else { BUSY_LAG_MAX };
+        let spent = self.cost.spent().max(since.div_duration_f64(self.hold_time));
         if since < ARRIVED_AFTER {
             Drain::Wait
-        } else if self.clients == 0
-            || since > DRAIN_MAX
-            || is_older(15)
-            || successors > 2 * SUCCESSORS_MAX
-        {
+        } else if self.clients == 0 || spent >= 1.0 || successors > 2 * SUCCESSORS_MAX {
             Drain::End
-        } else if self.lag > lag_max
-            || since > BUSY_DRAIN_MAX
-            || is_older(14)
-            || successors >= SUCCESSORS_MAX
-        {
+        } else if self.has_stopped {
+            Drain::CloseStale
+        } else if self.lag > BUSY_LAG_MAX || spent > 0.93 || successors >= SUCCESSORS_MAX {
             Drain::CloseBusy
-        } else if self.lag > IDLE_LAG_MAX || since > IDLE_DRAIN_MAX || is_older(13) {
+        } else if self.lag > IDLE_LAG_MAX || since > IDLE_DRAIN_MAX || spent > 0.86 {
             Drain::CloseIdle
         } else {
             Drain::Wait
@@ -110,16 +123,21 @@ impl Facts {
 mod tests {
     use super::*;
 
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn in_use() -> Facts {
+        Facts { clients: 1, hold_time: 6 * HOUR, ..Facts::default() }
+    }
+
     #[test]
     fn lag_closes_connections_but_never_ends_a_server_that_has_some() {
         let drain = |lag, has_stopped, clients| {
-            let facts =
-                Facts { lag: Duration::from_secs(lag), has_stopped, clients, ..Facts::default() };
+            let facts = Facts { lag: Duration::from_secs(lag), has_stopped, clients, ..in_use() };
             facts.drain(Duration::from_secs(100), 1)
         };
         assert_eq!(drain(0, false, 1), Drain::Wait);
         assert_eq!(drain(10, false, 1), Drain::CloseIdle);
-        assert_eq!(drain(10, true, 1), Drain::CloseBusy);
+        assert_eq!(drain(0, true, 1), Drain::CloseStale);
         assert_eq!(drain(10_000, false, 1), Drain::CloseBusy);
         assert_eq!(drain(0, false, 0), Drain::End);
     }
@@ -136,8 +154,22 @@ mod tests {
 
     #[test]
     fn a_server_is_replaced_and_then_ended_before_it_loses_its_pin() {
-        let aged = |age_bytes| Facts { age_bytes, clients: 1, ..Facts::default() };
-        assert!(aged(REPLICA_BEHIND_BYTES_MAX / 4 * 3).wear("any").is_some());
-        assert_eq!(aged(REPLICA_BEHIND_BYTES_MAX - (32 << 20)).drain(ARRIVED_AFTER, 1), Drain::End);
+        let costing = |log, space| Facts { cost: Cost { log, space }, ..in_use() };
+        for (worn, spent) in [((0.75, None), (0.95, None)), ((40.0, Some(0.26)), (90.0, Some(1.0)))]
+        {
+            assert!(costing(worn.0, worn.1).wear("any").is_some());
+            assert_eq!(costing(worn.0, worn.1).drain(ARRIVED_AFTER, 1), Drain::Wait);
+            assert_eq!(costing(spent.0, spent.1).drain(ARRIVED_AFTER, 1), Drain::End);
+        }
+    }
+
+    #[test]
+    fn a_pin_that_has_room_lasts_by_time_whatever_the_log() {
+        let roomy = |log, age| Facts { cost: Cost { log, space: Some(0.1) }, age, ..in_use() };
+        assert_eq!(roomy(100.0, HOUR / 3).wear("any"), None);
+        assert!(roomy(100.0, HOUR).wear("any").is_some());
+        assert_eq!(roomy(0.3, 100 * HOUR).wear("any"), None);
+        let drain = |hours| roomy(100.0, HOUR).drain(HOUR.mul_f64(hours), 1);
+        assert_eq!([5.0, 5.9, 6.0].map(drain), [Drain::CloseIdle, Drain::CloseBusy, Drain::End]);
     }
 }

@@ -12,7 +12,8 @@ use innodb::page::PAGE_BYTES;
 use types::Lsn;
 
 use super::follow::Follower;
-use super::pin::{Pinned, Pins};
+use super::hold::Holds;
+use super::pin::{NoBinlog, Pinned, Pins};
 use super::policy::{Drain, Facts, WastedStart};
 use super::port::Port;
 use crate::catalog::lock;
@@ -26,6 +27,8 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// A server with less lag has caught up. One that has not in time takes clients anyway.
 const CAUGHT_UP: Duration = Duration::from_millis(100);
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
+/// A server that still follows is replaced once its successor has its cache, or after this long.
+const WARM_WITHIN: Duration = Duration::from_secs(60);
 /// A replica that has not followed for so long stops serving.
 const STALE_MAX: Duration = Duration::from_secs(30);
 /// Below this many changed pages a replica does not move, however small its cache: starting up changes some.
@@ -42,7 +45,7 @@ pub struct Servers<'a> {
 }
 
 /// Fails when all servers must end, however far they have got.
-fn check(heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<()> {
+pub fn check(heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<()> {
     check_stop()?;
     match (heartbeat.called(), heartbeat.fallen()) {
         (Some(_), _) => bail!("promoted"),
@@ -72,7 +75,7 @@ impl<'a> Servers<'a> {
             members: Arc::clone(&members),
         });
         heartbeat.set(|beat| "starting".clone_into(&mut beat.state));
-        let current = Follower::start(host, (pinned, &members), &|| check(heartbeat))?;
+        let current = Follower::start(host, (pinned, &members), None, &|| check(heartbeat))?;
         directory::sweep_later(&host.config.dir)?;
         let servers = Servers { host, heartbeat, port, members, current, draining: Vec::new() };
         servers.catch_up(&servers.current, &|| false)?;
@@ -102,6 +105,7 @@ impl<'a> Servers<'a> {
             check(self.heartbeat)?;
             next_move = Instant::now() + if moved.is_ok() { PAUSE } else { PAUSE_AFTER_FAILURE };
             match moved {
+                Err(error) if error.is::<NoBinlog>() => return Err(error),
                 Err(error) if self.current.lag() > Some(STALE_MAX) => bail!("{why}, and {error:#}"),
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "cannot start another server yet")
@@ -123,7 +127,9 @@ impl<'a> Servers<'a> {
         let backlog_bytes = lock(&self.current.progress).backlog_bytes();
         self.host.programs.check_again()?;
         let pinned = Pinned::now(self.host, &self.members, &|| self.report())?;
-        let next = Follower::start(self.host, (pinned, &self.members), &|| self.report())?;
+        let cache = Some(self.current.cache.clone());
+        let next = Follower::start(self.host, (pinned, &self.members), cache, &|| self.report())?;
+        self.warm_up(&next)?;
         self.catch_up(&next, &|| {
             let progress = lock(&next.progress);
             progress.polled.is_some()
@@ -145,6 +151,22 @@ impl<'a> Servers<'a> {
         old.shrink();
         self.draining.push((old, Instant::now()));
         self.publish()
+    }
+
+    /// Waits for the successor's cache, as long as that keeps no client on old rows.
+    fn warm_up(&self, next: &Follower) -> anyhow::Result<()> {
+        let can_wait = || {
+            let facts = self.facts(&self.current);
+            !facts.has_stopped && !facts.is_slow() && facts.cost.spent() < 1.0
+        };
+        while !next.server.board.is_warm.load(Relaxed)
+            && next.started.elapsed() < WARM_WITHIN
+            && can_wait()
+        {
+            self.report()?;
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(())
     }
 
     fn catch_up(&self, follower: &Follower, is_enough: &dyn Fn() -> bool) -> anyhow::Result<()> {
@@ -173,14 +195,26 @@ impl<'a> Servers<'a> {
     }
 
     fn report(&self) -> anyhow::Result<()> {
-        let current = self.current.pin;
-        let oldest = self.draining.first().map_or(current, |(oldest, _)| oldest.pin);
+        let (current, holds) = (self.current.pin, self.holds());
+        let oldest = holds.oldest;
+        holds.report(self.draining.first().map_or(Duration::ZERO, |(_, since)| since.elapsed()));
+        self.draining.iter().for_each(|(old, _)| old.show_lag());
+        self.current.show_lag();
         self.heartbeat.follow(Pins { current, oldest, members: Arc::clone(&self.members) });
         let lag_ms = self.current.lag().map(|lag| lag.as_millis() as u64);
         self.heartbeat.set(|beat| beat.lag_ms = lag_ms);
         self.host.lag.set(lag_ms.map_or(-1, u64::cast_signed));
         self.host.show(&self.current.server.board);
         check(self.heartbeat)
+    }
+
+    fn holds(&self) -> Holds<'_> {
+        Holds {
+            heartbeat: self.heartbeat,
+            settings: self.host.settings.replica,
+            oldest: self.draining.first().map_or(self.current.pin, |(oldest, _)| oldest.pin),
+            durable: self.members.durable(),
+        }
     }
 
     fn drain(&mut self) {
@@ -196,7 +230,11 @@ impl<'a> Servers<'a> {
                 if facts.clients > 0 {
                     tracing::warn!(
                         sessions = facts.clients,
-                        "ending a replaced server that still has sessions"
+                        replaced_seconds = since.elapsed().as_secs(),
+                        space_percent = (facts.cost.spent() * 100.0) as u64,
+                        successors,
+                        "ending a replaced server that still has sessions; see sixfold.replica_hold_time and \
+                         sixfold.replica_hold_percent"
                     );
                 }
                 self.draining.remove(index);
@@ -208,6 +246,7 @@ impl<'a> Servers<'a> {
             let board = &old.server.board;
             board.closes_idle.store(drain >= Drain::CloseIdle, Relaxed);
             board.closes_busy.store(drain >= Drain::CloseBusy, Relaxed);
+            board.closes_stale.store(drain >= Drain::CloseStale, Relaxed);
             resident += board.resident_pages.load(Relaxed);
             board.surplus_pages.store(resident.saturating_sub(cache_pages(self.host)), Relaxed);
         }
@@ -225,7 +264,9 @@ impl<'a> Servers<'a> {
             has_stopped: progress.stopped.is_some(),
             is_over_cache: board.private_pages.load(Relaxed)
                 > cache_pages(self.host).max(PRIVATE_PAGES_MIN),
-            age_bytes: self.members.durable().bytes_since(follower.pin),
+            age: follower.started.elapsed(),
+            cost: self.holds().cost(follower.pin),
+            hold_time: self.host.settings.replica.hold_time,
             clients: board.clients.load(Relaxed),
         }
     }

@@ -1,6 +1,7 @@
-//! The MariaDB process: its descriptors and its page misses. It dies with the daemon. `spawn` has its command line, and
-//! `session` the daemon's sessions in it.
+//! The MariaDB process: its descriptors and its page misses. It dies with the daemon. `spawn` has its command line,
+//! `session` the daemon's sessions in it, and `carry` the cache that it inherits.
 
+mod carry;
 mod option_file;
 mod session;
 mod spawn;
@@ -16,6 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+pub use carry::Predecessor;
 use innodb::log::PageId;
 use innodb::page::PAGE_BYTES;
 use mysql_seam::{Board, PageRequest, Setup, SharedBoard};
@@ -61,7 +63,7 @@ impl Server {
         host: &Host<'_>,
         storage: &Arc<Storage>,
         layout: Layout,
-        role: Role,
+        (role, predecessor): (Role, Option<Predecessor>),
     ) -> anyhow::Result<(Server, UnixStream)> {
         let (dir, number) = (&host.config.dir, role.number());
         let is_replica = number.is_some();
@@ -94,7 +96,8 @@ impl Server {
         .into_iter()
         .chain(sockets)
         .collect();
-        let child = spawn(host, &data, role, inherited)
+        let has_binlog = crate::catalog::lock(&storage.catalog).has_binlog();
+        let child = spawn(host, &data, (role, has_binlog), inherited)
             .with_context(|| format!("cannot start {}", host.programs.server.display()))?;
         drop(theirs);
         crate::catalog::lock(&host.shared.servers).push((child.id(), Arc::downgrade(&board)));
@@ -125,8 +128,9 @@ impl Server {
         stream.write_all(&setup.encode()).context("MariaDB exited at once")?;
         for socket in ours {
             let (storage, alive) = (Arc::clone(storage), watched.clone());
+            let inherited = predecessor.clone().map(|old| (old, setup.cache_pages as usize));
             std::thread::Builder::new().name("pages".to_owned()).spawn(move || {
-                if let Err(error) = serve_pages(socket, &storage, &alive) {
+                if let Err(error) = serve_pages(socket, &storage, inherited, &alive) {
                     tracing::error!(error = format!("{error:#}"), "cannot serve a page");
                 }
             })?;
@@ -252,13 +256,31 @@ fn probe(session: Reconnecting, locked: &[&str], board: &Board) -> anyhow::Resul
 }
 
 /// Answers requests until the server is gone. After an error the socket closes, and that stops the server.
-fn serve_pages(mut socket: UnixStream, storage: &Storage, alive: &Weak<()>) -> anyhow::Result<()> {
+fn serve_pages(
+    mut socket: UnixStream,
+    storage: &Storage,
+    inherited: Option<(Predecessor, usize)>,
+    alive: &Weak<()>,
+) -> anyhow::Result<()> {
+    let is_gone = || alive.strong_count() == 0;
     let mut request = [[0; 4]; 3];
     while socket.read_exact(request.as_flattened_mut()).is_ok() {
+        if request == PageRequest::CARRY.encode() {
+            if let Some((old, pages_max)) = &inherited
+                && let Err(error) = old.send(&socket, storage, *pages_max, &is_gone)
+            {
+                tracing::debug!(
+                    error = format!("{error:#}"),
+                    "the cache is not carried over in full"
+                );
+            }
+            socket.write_all(request.as_flattened()).ok(); // the next read fails too
+            continue;
+        }
         let PageRequest { space, first, count } = PageRequest::decode(request);
         let ids: Vec<_> =
             (first..first.saturating_add(count)).map(|page| PageId { space, page }).collect();
-        let pages = storage.pages(&ids, &|| alive.strong_count() == 0)?;
+        let pages = storage.pages(&ids, &is_gone)?;
         storage.stats.demanded.fetch_add(count.into(), Relaxed);
         let mut answer = vec![0; count as usize * PAGE_BYTES];
         for (place, page) in answer.chunks_mut(PAGE_BYTES).zip(pages) {

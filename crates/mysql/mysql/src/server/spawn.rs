@@ -17,6 +17,9 @@ use crate::layout::RUN;
 
 pub const PID_FILE: &str = "mysqld.pid";
 
+/// MariaDB 11.8 then maps a log for transactions that span engines. Only InnoDB's are prepared, so that stays empty.
+const WITHOUT_BINLOG: [&str; 2] = ["--skip-log-bin", "--log-tc=../tmp/tc.log"];
+
 /// What a server is started as.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -29,6 +32,8 @@ pub enum Role {
     Upgrade,
     /// The same without its privilege tables.
     Repair,
+    /// A writer without clients, which recovers with the binary log before that is removed (rule M25).
+    LastRecovery,
 }
 
 impl Role {
@@ -53,7 +58,7 @@ fn certificate(host: &Host<'_>) -> anyhow::Result<Option<String>> {
 pub fn spawn(
     host: &Host<'_>,
     data: &Path,
-    role: Role,
+    (role, has_binlog): (Role, bool),
     inherited: Vec<RawFd>,
 ) -> anyhow::Result<Child> {
     let config = host.config;
@@ -70,7 +75,9 @@ pub fn spawn(
             &["--skip-slave-start", "--event-scheduler=OFF"]
         }
         Role::HeldWriter => &["--skip-slave-start"],
-        Role::Upgrade => &["--skip-slave-start", "--event-scheduler=DISABLED", "--extra-port=0"],
+        Role::Upgrade | Role::LastRecovery => {
+            &["--skip-slave-start", "--event-scheduler=DISABLED", "--extra-port=0"]
+        }
         Role::Repair => &["--skip-slave-start", "--skip-grant-tables", "--extra-port=0"],
         Role::Replica(_) | Role::Writer => &[],
     };
@@ -81,6 +88,7 @@ pub fn spawn(
     super::option_file::pass_options(&mut command, &options)?;
     command
         .args(held)
+        .args(if has_binlog { &[][..] } else { &WITHOUT_BINLOG })
         .arg(format!("--basedir={}", host.programs.base.display()))
         .arg(format!("--datadir={}", data.display()))
         .args([format!("--port={}", config.port), format!("--bind-address={}", config.listen)])

@@ -1,6 +1,8 @@
 //! `sixfold verify-volume` for MariaDB: the writer's daemon compares its cached pages and its files with storage, and
-//! its tables with the `replicas`. It answers on a socket in its directory.
+//! its tables with the `replicas`. It answers on a socket in its directory. A replica compares `chunks` by itself.
 
+pub(crate) mod chunks;
+mod exchange;
 pub(crate) mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,12 +19,11 @@ use innodb::log::PageId;
 use innodb::page::{self, PAGE_BYTES};
 use mysql_seam::files::is_reserved;
 use registry::InstanceRole;
-use rustix::fs::SeekFrom;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::lock;
 use crate::host::{Host, served_volume};
-use crate::layout::{self, DATA, path_in};
+use crate::layout::{self, DATA, cached_pages, path_in};
 use crate::server::{connect, in_run, listen_in_run};
 use crate::storage::{Stop, Storage};
 
@@ -126,13 +127,6 @@ fn compare(host: &Host<'_>, storage: &Storage, stop: Stop<'_>) -> anyhow::Result
         report.unsettled.extend(findings.unsettled);
     }
     Ok(report)
-}
-
-fn cached_pages(file: &File) -> Vec<u32> {
-    let next = |from: u64| rustix::fs::seek(file, SeekFrom::Data(from * PAGE_BYTES as u64)).ok();
-    let number = |at: u64| at / PAGE_BYTES as u64;
-    let pages = std::iter::successors(next(0).map(number), |page| next(page + 1).map(number));
-    pages.map(|page| page as u32).collect()
 }
 
 /// Returns the pages that are not equal. Storage is read second, so it can only be newer.

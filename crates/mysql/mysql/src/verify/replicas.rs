@@ -4,21 +4,18 @@
 //! The writer takes its snapshot and sends the place. The replica replays up to there, takes its own, and goes on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::Write as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, ensure};
-use mysql_seam::binlog_number;
+use anyhow::{Context as _, anyhow};
 use mywire::identifier;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tls::Channel;
 
+use super::exchange::{Hold, place_of, receive, send, snapshot};
 use crate::catalog::lock;
 use crate::host::Shared;
-use crate::progress::{Place, Progress};
+use crate::progress::Place;
 use crate::server::{Reconnecting, Session};
 use crate::storage::Storage;
 
@@ -28,7 +25,6 @@ const ROUNDS: usize = 4;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest that each step holds a replica's replay.
 const STEP_WITHIN: Duration = Duration::from_secs(5);
-const LINE_BYTES_MAX: u64 = 256 << 20;
 /// Each server keeps its own statistics, logs, replication position and times of events.
 const TABLES: &str = "
     SELECT table_schema, table_name, IF(table_type = 'SEQUENCE', 'sequence', 'table') FROM information_schema.tables
@@ -99,13 +95,9 @@ fn exchange(
         receive(&replica).context("no answer; is it of an earlier release?")?;
     held.map_err(|why| anyhow!(why))?;
     let begun = Instant::now();
-    let mut session = snapshot(dir, None)?;
-    let status = session.query("SHOW STATUS LIKE 'binlog_snapshot_%'")?.rows;
-    let value = |row: usize| status.get(row)?.get(1)?.as_deref();
-    let file = value(0).and_then(|name| binlog_number(name.as_bytes()));
-    let place: Place = file
-        .zip(value(1).and_then(|at| at.parse().ok()))
-        .context("the writer has no binary log")?;
+    let mut session = Reconnecting::new(dir, None).open()?;
+    snapshot(&mut session)?;
+    let place = place_of(&mut session)?;
     send(&replica, &(place, only))?;
     let ours = checksums(&mut session, only)?;
     // The replica's cache may be cold.
@@ -125,57 +117,13 @@ pub fn answer(writer: &Channel, dir: &Path, shared: &Shared) {
         writer.socket().set_read_timeout(Some(STEP_WITHIN))?;
         send(writer, &Ok::<(), String>(()))?;
         let (place, only): (Place, Option<BTreeSet<String>>) = receive(writer)?;
-        hold.replay_to(place)?;
-        let mut session = snapshot(dir, number)?;
+        hold.replay_to(place, STEP_WITHIN)?;
+        let mut session = Reconnecting::new(dir, number).open()?;
+        snapshot(&mut session)?;
         drop(hold);
         checksums(&mut session, only.as_ref())
     };
     send(writer, &work().map_err(|error| format!("{error:#}"))).ok(); // the writer may have gone
-}
-
-/// Limits a server's replay until it is dropped.
-struct Hold<'a>(&'a Mutex<Progress>);
-
-impl<'a> Hold<'a> {
-    fn take(progress: &'a Mutex<Progress>) -> anyhow::Result<Hold<'a>> {
-        let mut locked = lock(progress);
-        ensure!(locked.limit.is_none(), "another comparison is running");
-        locked.limit = Some(locked.place);
-        Ok(Hold(progress))
-    }
-
-    fn replay_to(&self, place: Place) -> anyhow::Result<()> {
-        lock(self.0).limit = Some(place);
-        let begun = Instant::now();
-        loop {
-            std::thread::sleep(Duration::from_millis(10));
-            let progress = lock(self.0);
-            ensure!(progress.stopped.is_none(), "it is starting a new server");
-            ensure!(
-                progress.place <= place && begun.elapsed() < STEP_WITHIN,
-                "it is not at the writer's position"
-            );
-            if progress.place == place && progress.is_idle() {
-                return Ok(());
-            }
-        }
-    }
-}
-
-impl Drop for Hold<'_> {
-    fn drop(&mut self) {
-        lock(self.0).limit = None;
-    }
-}
-
-fn snapshot(dir: &Path, server: Option<u64>) -> Result<Session, mywire::Error> {
-    let mut session = Reconnecting::new(dir, server).open()?;
-    session.query(
-        "SET old_mode = '', sql_quote_show_create = 1, time_zone = '+00:00', \
-         lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
-         START TRANSACTION WITH CONSISTENT SNAPSHOT; SAVEPOINT unlocked",
-    )?;
-    Ok(session)
 }
 
 fn checksums(session: &mut Session, only: Option<&BTreeSet<String>>) -> anyhow::Result<Checksums> {
@@ -204,15 +152,4 @@ fn digest(definition: &str) -> u32 {
     let words = definition.split("\n PARTITION BY").take(1).flat_map(|table| table.split(' '));
     let kept = words.filter(|word| !word.starts_with("AUTO_INCREMENT="));
     kept.fold(0, |sum, word| crc32c::crc32c_append(sum, word.as_bytes()))
-}
-
-fn send(mut peer: &Channel, value: &impl Serialize) -> anyhow::Result<()> {
-    Ok(peer.write_all((serde_json::to_string(value)? + "\n").as_bytes())?)
-}
-
-/// Each side sends one line and then waits, so no buffered bytes are lost.
-fn receive<T: DeserializeOwned>(peer: &Channel) -> anyhow::Result<T> {
-    let mut line = String::new();
-    BufReader::new(peer.take(LINE_BYTES_MAX)).read_line(&mut line)?;
-    Ok(serde_json::from_str(&line)?)
 }

@@ -129,6 +129,7 @@ fn lay_out(
         create::import(dir, (opened, state.host.programs.series()), shipper, &stop)?;
     }
     repair::reset_binlogs(shipper)?;
+    repair::switch_binlog(state.host, shipper)?;
     repair::finish_import(shipper)?;
     shipper.commit(&stop)?;
     layout::clear(dir)?;
@@ -156,7 +157,7 @@ fn serve(
     let role = repair::role(state, &mut shipper)?.unwrap_or(serving);
     let manifest = lock(&state.storage.catalog).manifest.clone();
     *lock(&host.shared.replica_password) = manifest.map(|manifest| manifest.replica_password);
-    let (server, stream) = Server::start(host, &state.storage, layout, role)?;
+    let (server, stream) = Server::start(host, &state.storage, layout, (role, None))?;
     let (_, board) = state.server.get_or_init(|| (server.pid(), Arc::clone(&server.board)));
     let leased = Arc::clone(board);
     state.volume.watch_lease(move |left| leased.set_lease(left));

@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use innodb::keys::Key;
-use mysql_seam::binlog_number;
+use mysql_seam::{Event, binlog_number};
 
 use super::state::WriterState;
 use crate::catalog::{Manifest, lock};
+use crate::commits::Commits;
 use crate::create::random_password;
 use crate::host::{Host, Repair};
 use crate::layout::{RUN, is_replication_state};
+use crate::rebuilt::Tables;
 use crate::server::{Role, SOCKET, connect, define_account};
 use crate::ship::Shipper;
+use crate::storage::Storage;
 
 const INDEX: &[u8] = b"binlog.index";
 /// The server cannot begin a log after this one.
@@ -45,6 +48,43 @@ pub fn reset_binlogs(shipper: &mut Shipper) -> anyhow::Result<()> {
     })
 }
 
+/// Records whether the writer keeps a binary log. Recovery needs one that has a transaction, so that stays for now (rule M25).
+pub fn switch_binlog(host: &Host<'_>, shipper: &mut Shipper) -> anyhow::Result<()> {
+    let has_no_binlog = !host.settings.keeps_binlog;
+    let logs = lock(&shipper.storage.catalog).binlogs();
+    let is_due = lock(&shipper.storage.catalog).has_binlog() == has_no_binlog;
+    let is_needed = || match logs[..] {
+        [] => Ok(false),
+        [(_, file)] if *lock(&host.repair) == Repair::Recovered => {
+            has_commits(&shipper.storage, file)
+        }
+        _ => Ok(true),
+    };
+    if !is_due || has_no_binlog && is_needed()? {
+        return Ok(());
+    }
+    tracing::info!("turning the binary log {}", if has_no_binlog { "off" } else { "on" });
+    shipper.append(|translator, catalog| {
+        let manifest = catalog.manifest.clone().context("the volume holds no database")?;
+        if has_no_binlog {
+            translator.remove_all(catalog, |path| path.starts_with(b"binlog."));
+        }
+        translator.complete(catalog, Manifest { has_no_binlog, ..manifest })
+    })
+}
+
+/// Another writer may have used the log since it was emptied.
+fn has_commits(storage: &Storage, file: u64) -> anyhow::Result<bool> {
+    let (mut commits, mut at, mut count) = (Commits::default(), 0, 0);
+    commits.count(Event::Open { handle: 0, path: b"binlog.1", is_empty: true });
+    storage.scan(Key::Chunk(file, 0).onwards(), &mut |_, bytes| {
+        count += commits.count(Event::Write { handle: 0, at, bytes: &bytes });
+        at += bytes.len() as u64;
+        Ok(())
+    })?;
+    Ok(count > 0)
+}
+
 /// Removes the replication that has filled an imported volume.
 pub fn finish_import(shipper: &mut Shipper) -> anyhow::Result<()> {
     shipper.append(|translator, catalog| {
@@ -61,16 +101,18 @@ pub fn role(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result<Op
     let (host, series) = (state.host, state.host.programs.series());
     let manifest = lock(&state.storage.catalog).manifest.clone();
     let mut manifest = manifest.context("the volume holds no database")?;
+    let last_recovery =
+        (!host.settings.keeps_binlog && !manifest.has_no_binlog).then_some(Role::LastRecovery);
     match *lock(&host.repair) {
         Repair::Needed => Ok(Some(Role::Repair)),
-        _ if manifest.series() == series => Ok(None),
+        _ if manifest.series() == series => Ok(last_recovery),
         Repair::Upgraded => {
             manifest.series = Some(series.to_owned());
             shipper
                 .append(|translator, catalog| translator.complete(catalog, manifest))
-                .map(|()| None)
+                .map(|()| last_recovery)
         }
-        Repair::None | Repair::Tried => Ok(Some(Role::Upgrade)),
+        Repair::None | Repair::Tried | Repair::Recovered => Ok(Some(Role::Upgrade)),
     }
 }
 
@@ -81,6 +123,11 @@ pub fn run(
     check: &dyn Fn() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let (mut session, password) = (connect(&host.config.dir)?, random_password()?);
+    if role == Role::LastRecovery {
+        session.query("FLUSH LOCAL ENGINE LOGS; RESET MASTER")?;
+        *lock(&host.repair) = Repair::Recovered;
+        return Ok(());
+    }
     session.query("SET sql_log_bin = 0; CREATE DATABASE IF NOT EXISTS mysql")?;
     if role == Role::Repair {
         tracing::warn!("restoring missing system tables and columns");
@@ -95,7 +142,9 @@ pub fn run(
     let had_account = session.query("SHOW CREATE USER sixfold@localhost").is_ok();
     session.query(&define_account("sixfold", "localhost", &mywire::password_hash(&password)))?;
     session.query("GRANT ALL ON *.* TO sixfold@localhost WITH GRANT OPTION")?;
+    let before = Tables::list(&mut session)?;
     upgrade(host, &password, &[], check)?;
+    before.record_changes(&Tables::list(&mut session)?, &host.config.dir)?;
     if !had_account {
         session.query("DROP USER sixfold@localhost")?;
     }

@@ -25,21 +25,23 @@ const DEFINITIONS: [&str; 4] = [
      'Hours for which binary logs are kept. With NULL, only the newest are.')",
     "CREATE DEFINER = 'mariadb.sys'@localhost PROCEDURE IF NOT EXISTS mysql.rds_show_configuration() \
      SQL SECURITY INVOKER SELECT name, value, description FROM mysql.rds_configuration",
-    "CREATE DEFINER = 'mariadb.sys'@localhost PROCEDURE IF NOT EXISTS mysql.rds_set_configuration(setting TEXT, hours TEXT) \
+    "CREATE OR REPLACE DEFINER = 'mariadb.sys'@localhost PROCEDURE mysql.rds_set_configuration(setting TEXT, hours TEXT) \
      SQL SECURITY INVOKER BEGIN \
      IF NOT (LOWER(setting) <=> 'binlog retention hours') THEN SIGNAL SQLSTATE '45000' \
      SET MESSAGE_TEXT = 'Unknown setting; Sixfold has only ''binlog retention hours'''; END IF; \
      IF hours NOT RLIKE '^[0-9]+$' OR hours NOT BETWEEN 1 AND 2160 THEN SIGNAL SQLSTATE '45000' \
      SET MESSAGE_TEXT = 'binlog retention hours must be NULL, or from 1 to 2160'; END IF; \
+     IF hours IS NOT NULL AND NOT @@log_bin THEN SIGNAL SQLSTATE '45000' \
+     SET MESSAGE_TEXT = 'This server has no binary log; on the writer, remove the parameter log_bin=OFF and reboot it'; END IF; \
      COMMIT; SET STATEMENT sql_log_bin = 0 FOR INSERT INTO mysql.rds_configuration \
      VALUES ('binlog retention hours', hours, '') ON DUPLICATE KEY UPDATE value = hours; COMMIT; END",
 ];
 
-/// They are gone after a dump of another server's `mysql` database was loaded.
+/// They are gone after a dump of another server's `mysql` database was loaded. Those of 0.3.0 do not look at `log_bin`.
 pub fn has_procedures(session: &mut Reconnecting) -> bool {
     let found = session.query(
         "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM mysql.proc \
-         WHERE db = 'mysql' AND name IN ('rds_set_configuration', 'rds_show_configuration')",
+         WHERE db = 'mysql' AND (name = 'rds_show_configuration' OR name = 'rds_set_configuration' AND body LIKE '%@@log_bin%')",
     );
     found.is_ok_and(|rows| rows.value() == Some("2"))
 }

@@ -74,7 +74,7 @@ impl<'a> WriterState<'a> {
             commands,
             stamps,
             waker: shipper.log.links().waker(),
-            limit: opened.limit_bytes.unwrap_or(u64::MAX).into(),
+            limit: types::size_limit(opened.limit_bytes, opened.group_bytes).into(),
             geometry_epoch: opened.geometry_epoch.into(),
             news: AtomicU64::new(0),
             memberships: Mutex::default(),
@@ -155,6 +155,10 @@ impl Writer for WriterState<'_> {
         if let Some((_, board)) = self.server.get() {
             board.is_full.store(is_full, Relaxed);
         }
+    }
+
+    fn set_nodes(&self, count: usize) {
+        lock(&self.storage.catalog).nodes = count;
     }
 
     /// Commands are not carried out before the server starts.

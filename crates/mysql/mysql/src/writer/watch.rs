@@ -44,7 +44,7 @@ impl Watch<'_> {
             *lock(repair) = Repair::Needed;
             return Ok(again);
         }
-        if matches!(role, Role::Repair | Role::Upgrade) {
+        if matches!(role, Role::Repair | Role::Upgrade | Role::LastRecovery) {
             repair::run(state.host, role, &check)?;
             self.shut_down();
             return Ok(again);
