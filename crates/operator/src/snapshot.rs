@@ -92,8 +92,10 @@ impl Snapshot {
         let (control, name, key) =
             (&self.context.control, names::record(&self.namespace, cluster), key(resource));
         let bucket = Store::open(&location(&self.context)?)?;
-        let has_database =
-            control.volumes()?.iter().any(|volume| volume.name == name && volume.initialized);
+        let has_database = control
+            .volumes_in_brief()?
+            .iter()
+            .any(|volume| volume.name == name && volume.initialized);
         ensure!(
             has_database,
             refusal(

@@ -117,7 +117,7 @@ pub fn delete(
         !chosen.is_empty(),
         "{bucket} has no backup of volume {volume}; see `sixfold backup status`"
     );
-    let live = control.volumes()?;
+    let live = control.volumes_in_brief()?;
     // A name that is in use would lose its earlier moments.
     if let Some(found) = live.iter().find(|of| of.name == volume || of.id.to_string() == volume) {
         bail!(
@@ -249,7 +249,7 @@ pub fn free_unused(
     id: VolumeId,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
-    if control.volumes()?.iter().all(|volume| volume.id != id)
+    if control.volumes_in_brief()?.iter().all(|volume| volume.id != id)
         && catalog::newest_index(bucket, id)?.is_some_and(|index| index.images.is_empty())
     {
         delete_one(control, bucket, id, progress)?;
@@ -275,7 +275,7 @@ impl ClusterBackup {
         folder: &str,
         name: &str,
     ) -> anyhow::Result<Option<ClusterBackup>> {
-        let mut own = control.volumes()?;
+        let mut own = control.volumes_in_brief()?;
         own.retain(|volume| NameSuffix::split(&volume.name).0 == name);
         own.sort_by_key(|volume| volume.name == name);
         let Some(last) = own.last() else { return Ok(None) };
@@ -307,7 +307,7 @@ impl ClusterBackup {
 
     /// Whether all of the cluster's volumes have been deleted.
     pub fn is_due(&self, control: &Client) -> anyhow::Result<bool> {
-        Ok(control.volumes()?.iter().all(|volume| !self.volumes.contains(&volume.id)))
+        Ok(control.volumes_in_brief()?.iter().all(|volume| !self.volumes.contains(&volume.id)))
     }
 
     /// Takes the decision back.
@@ -335,7 +335,7 @@ impl ClusterBackup {
         progress: &dyn Progress,
     ) -> anyhow::Result<Vec<DeletedBackup>> {
         let (history, failures) = history(Some(control), bucket)?;
-        let (stored, live) = (catalog::volumes(bucket)?, control.volumes()?);
+        let (stored, live) = (catalog::volumes(bucket)?, control.volumes_in_brief()?);
         // Oldest first: without a record, an earlier volume is found only through the later ones.
         let of_name = history.of(&self.name);
         let mut chosen = self.volumes.last().map_or(Vec::new(), |last| of_name.lineage(*last));

@@ -14,6 +14,7 @@ pub mod global;
 pub mod migration;
 mod names;
 pub mod nodes;
+mod pace;
 mod progress;
 mod reminder;
 pub mod replication;

@@ -67,7 +67,7 @@ pub(crate) fn enabled_subscriptions(
     volume: VolumeId,
 ) -> anyhow::Result<Vec<String>> {
     let found = control.volume_with_engine(volume)?;
-    let mut beats = control.status()?.instances.into_iter().map(|known| known.heartbeat);
+    let mut beats = control.status_in_brief()?.instances.into_iter().map(|known| known.heartbeat);
     let writer = beats.find(|beat| {
         beat.volume == volume
             && beat.role == InstanceRole::Writer

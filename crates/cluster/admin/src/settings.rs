@@ -87,7 +87,7 @@ pub fn url(control: &Client, volume: &VolumeInfo, address: &str) -> anyhow::Resu
 
 /// The instance directory of the volume's writer, if that runs on this host.
 fn local_writer(control: &Client, volume: &VolumeInfo) -> Option<PathBuf> {
-    let instances = control.status().ok()?.instances.into_iter();
+    let instances = control.status_in_brief().ok()?.instances.into_iter();
     let writers = instances.filter(|instance| {
         instance.heartbeat.volume == volume.id && instance.heartbeat.role == InstanceRole::Writer
     });

@@ -77,7 +77,7 @@ fn wait(
     let (mut told, mut cancelled) = (started, None::<Instant>);
     while started.elapsed() < OVER_WITHIN {
         // Without an answer nothing is known; it goes on all the same.
-        let status = client.status().ok();
+        let status = client.status_in_brief().ok();
         let now = status.as_ref().and_then(|status| find(status, volume));
         if let (Some(status), Some(now)) = (&status, now) {
             if now.epoch > *epoch

@@ -103,8 +103,8 @@ impl Monitor {
         scraper: &Scraper,
         readings: &mut BTreeMap<String, Reading>,
     ) -> Result<(), registry::Error> {
-        let (status, clusters) = (self.control.status()?, self.control.clusters()?);
-        let (health, answers) = (self.control.health()?, nodes.ask(&status));
+        let (status, clusters) = (self.control.status_in_brief()?, self.control.clusters()?);
+        let (health, answers) = (self.control.health()?, nodes.answers(&status));
         for name in names {
             let volume = status.volumes.iter().find(|volume| volume.name == *name);
             let beats = volume.map(|volume| heartbeats(&status, volume)).unwrap_or_default();
@@ -117,9 +117,10 @@ impl Monitor {
             let time = Time::now().0 as f64 / 1e6;
             let sample =
                 Sample { time, rates: rates.unwrap_or_default(), lag_ms: lags(cluster, &beats) };
-            let storage = volume.map(|volume| Storage::new(volume, writer, &health, &answers));
+            let whole = volume.map(|volume| self.control.volume(volume.id)).transpose()?;
+            let storage = whole.map(|volume| Storage::new(&volume, writer, &health, answers));
             if let Some((_, seen)) = self.lock().watched.get_mut(name) {
-                (seen.nodes, seen.storage) = (Node::all(&status, &health, &answers), storage);
+                (seen.nodes, seen.storage) = (Node::all(&status, &health, answers), storage);
                 seen.samples.push_back(sample);
                 seen.samples.drain(..seen.samples.len().saturating_sub(SAMPLES_MAX));
             }

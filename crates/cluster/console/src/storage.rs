@@ -1,7 +1,7 @@
 //! The state of a volume's copies, from the storage nodes' own answers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use link::{Client as Link, Party};
 use registry::{ControlStatus, Duty, Health, InstanceHeartbeat, NodeInfo, NodeState, VolumeInfo};
@@ -11,22 +11,38 @@ use wire::{Message, SegmentReport, Speaker};
 
 /// A node that does not answer by then counts as down.
 const TIMEOUT: Duration = Duration::from_millis(1500);
+/// After answers with so many segments, the nodes are left alone for a second.
+const SEGMENTS_PER_SECOND: u64 = 5_000;
 
 /// The segments of each node that answered, by volume and group.
 pub(crate) type Answers = BTreeMap<NodeId, BTreeMap<(VolumeId, u32), SegmentReport>>;
 
 /// Connections to the storage nodes.
 #[derive(Default)]
-pub(crate) struct Nodes(BTreeMap<NodeId, Option<Link>>);
+pub(crate) struct Nodes {
+    links: BTreeMap<NodeId, Option<Link>>,
+    answers: Answers,
+    due: Option<Instant>,
+}
 
 impl Nodes {
-    /// Asks all nodes at once what they hold.
-    pub fn ask(&mut self, status: &ControlStatus) -> Answers {
+    /// What the nodes hold. Those of a large installation are not asked every time.
+    pub fn answers(&mut self, status: &ControlStatus) -> &Answers {
+        if self.due.is_none_or(|due| due <= Instant::now()) {
+            self.answers = self.ask(status);
+            let segments: usize = self.answers.values().map(BTreeMap::len).sum();
+            let pause = Duration::from_secs(segments as u64 / SEGMENTS_PER_SECOND);
+            self.due = Some(Instant::now() + pause);
+        }
+        &self.answers
+    }
+
+    fn ask(&mut self, status: &ControlStatus) -> Answers {
         for node in &status.nodes {
-            self.0.entry(node.name).or_default();
+            self.links.entry(node.name).or_default();
         }
         std::thread::scope(|scope| {
-            let asked = self.0.iter_mut().filter_map(|(name, link)| {
+            let asked = self.links.iter_mut().filter_map(|(name, link)| {
                 let node = status.nodes.iter().find(|node| node.name == *name)?;
                 Some((*name, scope.spawn(move || segments(status.cluster, node, link))))
             });

@@ -186,6 +186,11 @@ pub trait Engine: Sync {
         Ok(Vec::new())
     }
 
+    /// Fails if a writer with these parameters can have no replicas.
+    #[doc(hidden)]
+    fn check_replicas(&self, _parameters: &Parameters) -> Result<()> {
+        Ok(())
+    }
     /// How it imports, exports and upgrades. `None` for the default engine, for which the `migrate` crate does that.
     fn migration(&self) -> Option<&'static dyn crate::migration::Migration> {
         None

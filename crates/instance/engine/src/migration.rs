@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 use backup::restore::Report;
 use bytes::Bytes;
-use registry::{EngineVersion, VolumeInfo};
+use registry::{EngineVersion, Parameters, VolumeInfo};
 use types::{Lsn, PageKey};
 
 /// Takes the place of [`backup::Engine::restored_page`] in a clone.
@@ -42,6 +42,11 @@ pub trait Migration {
     fn check_upgrade(&self, from: &EngineVersion, to: &EngineVersion) -> Result<()>;
     /// For the clone that gets the later version. Its first writer upgrades it.
     fn upgraded_page(&self) -> PageHook;
+    /// What an upgrade changes for users, as the instance in `dir` shows that has just rehearsed it with these parameters.
+    #[doc(hidden)]
+    fn upgrade_warnings(&self, _dir: &Path, _parameters: &Parameters) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
 }
 
 /// What the checks of an import have found.
@@ -52,6 +57,17 @@ pub struct Inspection {
     pub bytes: u64,
     /// What will be different.
     pub warnings: Vec<String>,
+}
+
+/// How a copy was found equal to its source.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Compared {
+    pub tables: usize,
+    /// The others were compared while the source was written to.
+    pub with_writes_stopped: usize,
+    /// The tables that have differed at some time.
+    pub repaired: Vec<String>,
 }
 
 /// A running server. `dir` is the directory of the instance that it is copied into.
@@ -73,6 +89,22 @@ pub trait ImportSource {
     ) -> Result<()>;
     /// A few words on how far the copy is. Fails if it can follow no more.
     fn progress(&self, dir: &Path) -> Result<String>;
+    /// Compares a part of the copy with the server, if that is due, and repairs it. Fails if it cannot be made equal.
+    /// `report` gets a few words on what is going on.
+    #[doc(hidden)]
+    fn compare(&self, _dir: &Path, _report: &dyn Fn(&str) -> Result<()>) -> Result<()> {
+        Ok(())
+    }
+    /// Compares the rest, or with `is_full` everything, once writes have stopped. `settle` is called next.
+    #[doc(hidden)]
+    fn compare_finally(
+        &self,
+        _dir: &Path,
+        _is_full: bool,
+        _report: &dyn Fn(&str) -> Result<()>,
+    ) -> Result<Option<Compared>> {
+        Ok(None)
+    }
     /// Waits until the copy has everything, and returns the position. Fails if the server is still being written to.
     fn settle(&self, dir: &Path, wait: &dyn Fn() -> Result<()>) -> Result<String>;
     /// Fails if the server has moved on from there.

@@ -49,7 +49,7 @@ pub fn serve(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<Serving
     {
         bail!("volume {volume} is already served on port {port}; stop that with --stop");
     }
-    let found = Client::new(saved.control()).volumes()?.into_iter().find(|of| of.name == volume);
+    let found = Client::new(saved.control()).volume_named(volume)?;
     let found = found
         .with_context(|| format!("volume {volume} does not exist; see `sixfold volume list`"))?;
     let instead = "restore it under another name, or undo the rewind";
@@ -78,7 +78,7 @@ fn wait_until_ready(layout: &Layout, name: &str, port: u16) -> anyhow::Result<()
     let (begun, log) = (Instant::now(), layout.log(name));
     let mut told = begun;
     loop {
-        let is_ready = control.status()?.instances.iter().any(|instance| {
+        let is_ready = control.status_in_brief()?.instances.iter().any(|instance| {
             let beat = &instance.heartbeat;
             beat.name == name && beat.state == "ready"
         });

@@ -62,13 +62,24 @@ pub(crate) fn wait_until_ready(layout: &Layout, name: &str) -> anyhow::Result<()
             return Ok(None);
         }
         let is_ready = is_ready(&control, &saved, member, process.pid, begun);
-        Ok((!is_ready).then(|| format!("{name} is starting")))
+        Ok((!is_ready).then(|| starting(&control, member)))
     });
     waited.map_err(|error| {
         let log = layout.log(name);
         let tail = log_tail(&log, 15);
         anyhow!("{name} did not get ready: {error}; last lines of {}:\n{tail}", log.display())
     })
+}
+
+/// A replica may know what it waits for.
+fn starting(control: &Client, member: Member) -> String {
+    let name = member.name;
+    let replicas = (member.role == Role::Compute).then(|| control.replicas().ok()).flatten();
+    let own = replicas.into_iter().flatten().find(|replica| replica.name == name);
+    match own.and_then(|replica| replica.report.obstacle) {
+        Some(obstacle) => format!("{name} is starting: {}; {}", obstacle.reason, obstacle.remedy),
+        None => format!("{name} is starting"),
+    }
 }
 
 /// What must happen before the member can get ready.
@@ -91,7 +102,7 @@ fn is_ready(control: &Client, saved: &Saved, member: Member, pid: u32, begun: In
         Role::Control => control.topology().err().is_none_or(|error| error.code().is_some()),
         Role::Router | Role::Api => listens(),
         Role::Node => has_opened_store(control, pid).unwrap_or(false),
-        Role::Compute => control.status().is_ok_and(|status| {
+        Role::Compute => control.status_in_brief().is_ok_and(|status| {
             let mut beats = status.instances.iter().map(|instance| &instance.heartbeat);
             beats.any(|beat| beat.daemon_pid == pid && beat.state == "ready") && listens()
         }),

@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context as _, ensure};
 use engine::DefaultParameter;
-use mysql::settings::{check, is_only_on_aws, layers};
+use mysql::settings::{check, is_for_server, layers};
 use registry::Parameters;
 
 fn help(series: &str, options: &[String]) -> anyhow::Result<Output> {
@@ -23,7 +23,7 @@ pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
     let loads_plugins = given.iter().any(|(name, _)| name.contains("plugin"));
     // The daemon rewrites the size of the log.
     given.retain(|(name, value)| {
-        !is_only_on_aws(name)
+        is_for_server(name)
             && !name.contains("plugin")
             && !value.contains('/')
             && name != "innodb_log_file_size"

@@ -61,6 +61,17 @@ impl Engine for Mariadb {
         Ok(ParameterCheck::Complete)
     }
 
+    fn check_replicas(&self, parameters: &Parameters) -> Result<()> {
+        anyhow::ensure!(
+            mysql::settings::keeps_binlog(
+                parameters.iter().map(|(name, value)| (&**name, &**value))
+            ),
+            "a cluster with log_bin=OFF can have only one instance, because MariaDB's replicas replay the binary log; \
+             remove the other instances, or do without that parameter (--unset, and a reboot of the writer)"
+        );
+        Ok(())
+    }
+
     fn default_parameters(&self, version: &EngineVersion) -> Result<Vec<DefaultParameter>> {
         defaults::list(&version.version)
     }

@@ -1,12 +1,29 @@
 //! `Migration` for MariaDB.
 
+use std::path::Path;
+
 use anyhow::{Result, ensure};
 use backup::restore::Report;
 use engine::migration::{Export, ImportSource, Migration, PageHook};
 use mysql::programs::{of_series, supported};
-use registry::EngineVersion;
+use registry::{EngineVersion, Parameters};
 
 use crate::import::Source;
+
+/// Defaults of 11.8 under which statements fail that 10.11 runs: the name, its value in 10.11, and what fails.
+const STRICTER: [(&str, &str, &str); 2] = [
+    (
+        "innodb_snapshot_isolation",
+        "OFF",
+        "a REPEATABLE READ transaction that changes or locks a row which another has changed since its snapshot fails \
+         with error 1020, and must be retried",
+    ),
+    (
+        "character_set_collations",
+        "utf8mb4=utf8mb4_general_ci,utf8mb3=utf8mb3_general_ci",
+        "new tables get a uca1400 collation, and comparing their strings with those of old tables fails with error 1267",
+    ),
+];
 
 pub(crate) struct Migrator;
 
@@ -33,12 +50,14 @@ impl Migration for Migrator {
             report,
         )?;
         let position = mysql::export::recover(export.dir, &programs, export.user, report)?;
-        Ok((
-            bytes,
-            format!(
-                "It has no option file. Its gtid_slave_pos is '{position}', so it can replicate from the writer."
-            ),
-        ))
+        let replication = match &*position {
+            "" => "It has no GTID position, because the writer's binary log is off or empty."
+                .to_owned(),
+            position => {
+                format!("Its gtid_slave_pos is '{position}', so it can replicate from the writer.")
+            }
+        };
+        Ok((bytes, format!("It has no option file. {replication}")))
     }
 
     fn check_upgrade(&self, from: &EngineVersion, to: &EngineVersion) -> Result<()> {
@@ -55,5 +74,20 @@ impl Migration for Migrator {
 
     fn upgraded_page(&self) -> PageHook {
         |_, manifest| mysql::upgraded(manifest)
+    }
+
+    fn upgrade_warnings(&self, dir: &Path, parameters: &Parameters) -> Result<Vec<String>> {
+        let is_given =
+            |name: &str| parameters.keys().any(|given| given.replace('-', "_").ends_with(name));
+        let stricter = STRICTER.iter().filter(|(name, ..)| !is_given(name)).map(|(name, old, effect)| {
+            format!("the default of {name} changes: {effect}; to keep the old one, give the cluster --set {name}={old}")
+        });
+        let rebuilt = mysql::rebuilt::read(dir)?.into_iter().map(|(table, bytes)| {
+            format!(
+                "table {table} ({}) is rebuilt while writes are paused",
+                input::size::format(bytes)
+            )
+        });
+        Ok(stricter.chain(rebuilt).collect())
     }
 }

@@ -13,9 +13,9 @@ pub(crate) fn compare(
     name: &str,
     tell: &mut dyn FnMut(&str),
 ) -> anyhow::Result<Comparison> {
-    let volume = control.volumes()?.into_iter().find(|volume| volume.name == name);
+    let volume = control.volume_named(name)?;
     let volume = volume.with_context(|| format!("there is no volume {name}"))?;
-    let beats = control.status()?.instances.into_iter().map(|instance| instance.heartbeat);
+    let beats = control.status_in_brief()?.instances.into_iter().map(|instance| instance.heartbeat);
     let mut writers =
         beats.filter(|beat| beat.volume == volume.id && volume.writer.as_ref() == Some(&beat.name));
     let writer = writers.find(|beat| beat.state == "ready");

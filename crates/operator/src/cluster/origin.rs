@@ -43,7 +43,7 @@ pub fn write(control: &Client, volume: &str, origin: Option<Origin>) -> Result<(
 /// For a volume that never got its record. It is deleted if the resource with this uid has made it.
 pub fn abandon(control: &Client, name: &str, deleter: Option<&str>) -> Result<()> {
     let Some(origin) = read(control, name)? else { return Ok(()) };
-    if let Some(volume) = control.volumes()?.into_iter().find(|volume| volume.name == name) {
+    if let Some(volume) = control.volume_named(name)? {
         if deleter.is_none() || origin.resource.as_deref() != deleter {
             return Ok(());
         }

@@ -174,7 +174,7 @@ impl Owner {
     fn create(&mut self, objects: &Objects<'_>, resource: &Resource<'_>) -> Result<ClusterStatus> {
         let (control, spec) = (self.context.control.clone(), resource.spec);
         let is_cancelling = self.copier.cancel_unless(spec.source.as_ref());
-        let volume = control.volumes()?.into_iter().find(|volume| volume.name == self.name);
+        let volume = control.volume_named(&self.name)?;
         let engine = match &volume {
             Some(volume) => control.volume_with_engine(volume.id)?.engine,
             None => {

@@ -111,8 +111,7 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
         planned.run(control, &to, Method::Automatic, attempt).map_err(forget)?;
         planned.summary(&to)
     } else {
-        let volume =
-            control.volumes()?.into_iter().find(|volume| volume.name == from && volume.initialized);
+        let volume = control.volume_named(&from)?.filter(|volume| volume.initialized);
         let missing = || {
             refusal(
                 "ClusterNotFound",

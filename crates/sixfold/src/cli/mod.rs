@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 mod config_file;
 pub(crate) mod engine;
+pub(crate) mod groups;
 mod help;
 pub(crate) mod master_key;
 pub(crate) mod migration;

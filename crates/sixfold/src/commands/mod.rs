@@ -63,7 +63,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Router(args) => router::run(args),
         Command::Api(args) => api::run(args),
         Command::Dns(args) => dns::run(args),
-        Command::Status(args) => status::run(&args.of),
+        Command::Status(args) => status::run(&args),
         Command::Failover(args) => failover::run(&args),
         Command::Global(command) => global::run(&command),
         Command::Volume(command) => volume::run(command),

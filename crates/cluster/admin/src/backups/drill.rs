@@ -93,7 +93,7 @@ impl<'a> Verifier<'a> {
     /// The volumes to check: name and id.
     pub fn volumes(&self) -> anyhow::Result<Vec<(String, VolumeId)>> {
         let Some(name) = &self.volume else {
-            let volumes = self.control.volumes()?.into_iter();
+            let volumes = self.control.volumes_in_brief()?.into_iter();
             let in_use = volumes.filter(|of| of.initialized && !of.name.contains('.'));
             return Ok(in_use.map(|volume| (volume.name, volume.id)).collect());
         };

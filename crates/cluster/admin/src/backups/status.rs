@@ -117,8 +117,8 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
     let url = location.to_string();
     let is_own =
         |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
-    let running =
-        control.and_then(|control| Some((control.backup().ok()?, control.volumes().ok()?)));
+    let running = control
+        .and_then(|control| Some((control.backup().ok()?, control.volumes_in_brief().ok()?)));
     let (state, live) = running.filter(is_own).unzip();
     let (mut indexes, mut errors) = (Vec::new(), Vec::new());
     let mut recorded = Vec::new();

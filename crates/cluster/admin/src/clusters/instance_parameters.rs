@@ -21,6 +21,7 @@ pub fn checked_parameters(
     let all = given.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     let all: Parameters = all.collect();
     check_parameters(&cluster.engine, &all, Unchecked::Warn(progress))?;
+    super::requests::check_instances(&cluster.engine, &all, cluster.instances.len())?;
     Ok(all)
 }
 

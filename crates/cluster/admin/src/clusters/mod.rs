@@ -15,6 +15,7 @@ pub use describe::describe;
 pub use effect::wait_for_effect;
 pub use instance_parameters::{InstanceChange, checked_parameters};
 pub use requests::{
-    CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
+    CreateOptions, ModifyOptions, Requested, Settings, check_instances, create, free_names,
+    instance_spec, modify,
 };
 pub use wait::{Reasons, wait};

@@ -123,9 +123,11 @@ pub fn create(
         settings.backup_retention.map(|wanted| wanted.annotation(control)).transpose()?;
     let mut annotations = locale_annotations(options, &engine)?;
     annotations.extend(retention.and_then(|(key, value)| Some((key, value?))));
+    let parameters = parameters(settings, &engine, progress)?;
+    check_instances(&engine, &parameters, options.instances)?;
     let status = control.create_cluster(&ClusterSpec {
         name: name.to_owned(),
-        parameters: parameters(settings, &engine, progress)?,
+        parameters,
         engine,
         existing_volume: options.existing_volume,
         port: options.port,
@@ -142,6 +144,16 @@ pub fn create(
     let changed =
         Changed { retention: finish_retention(control, name, settings)?, ..Changed::default() };
     Ok(Requested { status, generated_password: generated.flatten(), changed })
+}
+
+/// Fails unless a cluster with these parameters can have so many instances.
+#[doc(hidden)]
+pub fn check_instances(
+    engine: &EngineVersion,
+    parameters: &Parameters,
+    count: usize,
+) -> anyhow::Result<()> {
+    if count > 1 { crate::engines::of(engine).check_replicas(parameters) } else { Ok(()) }
 }
 
 /// The request for an instance of this class.
@@ -202,6 +214,7 @@ pub fn modify(
     let mut changed = Changed { master, ..Changed::default() };
     let status = match set {
         Some(mut set) => {
+            check_instances(&cluster.engine, &set, cluster.instances.len())?;
             discard_inherited(control, &cluster, &options.unset, &mut set)?;
             warn_of_unknown(&cluster, &options.unset, &set, progress);
             let (status, previous) =

@@ -165,7 +165,7 @@ fn has_instances(database: &GlobalDatabase, region: &str) -> bool {
 
 /// The same for a volume.
 pub(super) fn is_in_use(control: &Client, volume: VolumeId) -> bool {
-    let instances = control.status().map(|status| status.instances).unwrap_or_default();
+    let instances = control.status_in_brief().map(|status| status.instances).unwrap_or_default();
     instances.iter().any(|of| {
         let lives = of.heartbeat.state != "stopped" && of.seen_ms_ago < INSTANCE_SILENT_MS;
         lives && of.heartbeat.volume == volume

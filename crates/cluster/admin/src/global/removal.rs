@@ -105,7 +105,7 @@ impl Removed {
         let Some(control) = &self.control else { return Ok(None) };
         let mut writer = None;
         let waited = wait_for(PRIMARY_WITHIN, progress, || {
-            let volumes = control.volumes()?;
+            let volumes = control.volumes_in_brief()?;
             // An incomplete copy is deleted.
             let Some(volume) = volumes.iter().find(|volume| volume.name == self.volume) else {
                 return Ok(None);

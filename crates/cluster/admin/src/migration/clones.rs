@@ -10,7 +10,7 @@ use engine::migration::{Export, Migration, PageHook};
 use migrate::Context;
 use migrate::upgrade::Lease;
 use registry::sizes::Size;
-use registry::{EngineVersion, NameSuffix, VolumeInfo};
+use registry::{EngineVersion, NameSuffix, Parameters, VolumeInfo};
 
 use super::outcomes::{Exported, Upgraded};
 use crate::engines::{self, BACKUP_HOOKS};
@@ -67,19 +67,22 @@ pub(super) fn export(
     Ok(Exported { directory, engine, lsn, bytes, note })
 }
 
-/// Starts the new version on a clone, with the cluster's parameters.
+/// Starts the new version on a clone, with the cluster's parameters, and warns of what will be different.
 pub(super) fn rehearse(
     context: &Context,
-    volume: &VolumeInfo,
-    to: &EngineVersion,
+    migration: &dyn Migration,
+    (volume, to): (&VolumeInfo, &EngineVersion),
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
     progress.say("rehearsing on a clone; the database keeps running");
     let clusters = context.control.clusters()?.into_iter().map(|status| status.cluster);
-    let parameters = clusters
+    let given: Parameters = clusters
         .filter(|cluster| cluster.name == volume.name)
-        .flat_map(|cluster| cluster.parameters);
-    let parameters: Vec<_> = parameters
+        .flat_map(|cluster| cluster.parameters)
+        .collect();
+    let parameters: Vec<_> = given
+        .clone()
+        .into_iter()
         .map(|(name, value)| {
             format!("--set={name}={}", Size::SMALLEST.resolve(&value, 0).unwrap_or(value))
         })
@@ -100,9 +103,12 @@ pub(super) fn rehearse(
     let started =
         Scratch::start(&context.control, &copy, engines::of(to), (&options, &configure), progress);
     std::fs::remove_file(&file).ok(); // the next rehearsal replaces it
-    let seconds = started.map(|_| begun.elapsed().as_secs_f64());
+    let seconds = begun.elapsed().as_secs_f64();
+    let warnings =
+        started.and_then(|scratch| migration.upgrade_warnings(scratch.server().dir, &given));
     context.discard_or_warn(copy.id);
-    progress.say(&format!("the steps during which writes will pause took {:.1} s", seconds?));
+    warnings?.iter().for_each(|warning| progress.warn(warning));
+    progress.say(&format!("the steps during which writes will pause took {seconds:.1} s"));
     Ok(())
 }
 
@@ -114,7 +120,7 @@ pub(super) fn upgrade(
     progress: &dyn Progress,
 ) -> anyhow::Result<Upgraded> {
     let unchanged = || format!("volume {} was not upgraded", volume.name);
-    rehearse(context, volume, to, progress).with_context(unchanged)?;
+    rehearse(context, migration, (volume, to), progress).with_context(unchanged)?;
     progress.say(&format!("stopping writes to volume {}", volume.name));
     let suspended = Instant::now();
     let lease = Lease::take(context, volume.id).with_context(unchanged)?;

@@ -11,6 +11,8 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use migrate::import::{Online, Source, check_directory, from_directory};
 pub use migrate::{Check, Context};
+#[doc(hidden)]
+pub use outcomes::{Comparison, Proof};
 pub use outcomes::{Destination, Exported, Imported, Outcome, Step, Upgraded};
 use pgwal::Version;
 use registry::{EngineVersion, VolumeInfo, WithEngine};
@@ -34,6 +36,18 @@ pub fn import(
     step: Step,
     progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
+    import_comparing(context, from, destination, (step, Comparison::default()), progress)
+}
+
+/// The same with a choice of the comparison.
+#[doc(hidden)]
+pub fn import_comparing(
+    context: &Context,
+    from: &str,
+    destination: Destination<'_>,
+    (step, comparison): (Step, Comparison),
+    progress: &dyn Progress,
+) -> anyhow::Result<Outcome> {
     for (engine, migration) in
         engines::all().filter_map(|engine| Some((engine, engine.migration()?)))
     {
@@ -44,11 +58,16 @@ pub fn import(
                 migration,
                 source,
                 destination,
+                comparison,
                 progress,
             }
             .run(step);
         }
     }
+    ensure!(
+        comparison == Comparison::default(),
+        "--compare-again and --no-compare are for imports that replay a log of rows; this one copies pages"
+    );
     let Destination { name, replace, group_bytes } = destination;
     let destination = migrate::import::Destination::new(context, name, replace, group_bytes)?;
     let served = volumes::served_volumes(&context.control);
@@ -79,7 +98,13 @@ pub fn import(
     }
     let migrate::import::Imported { volume, previous, version, lsn, .. } = imported;
     let engine = EngineVersion::new(&EngineVersion::default().name, &version.to_string());
-    Ok(Outcome::Imported(Box::new(Imported { volume, previous, engine, lsn })))
+    Ok(Outcome::Imported(Box::new(Imported {
+        volume,
+        previous,
+        engine,
+        lsn,
+        proof: Proof::Physical,
+    })))
 }
 
 /// Writes every commit of volume `name` that was acknowledged before the call to the directory `to`.
@@ -150,7 +175,7 @@ pub fn check_upgrade(
 ) -> anyhow::Result<EngineVersion> {
     let (volume, [_, to]) = plan(context, name, to, progress)?;
     match engines::of(&to).migration() {
-        Some(_) => clones::rehearse(context, &volume, &to, progress)?,
+        Some(migration) => clones::rehearse(context, migration, (&volume, &to), progress)?,
         None => migrate::upgrade::check(context, name, to.version.parse()?)?,
     }
     Ok(to)

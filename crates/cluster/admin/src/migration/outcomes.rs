@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
+use engine::migration::Compared;
 use registry::{EngineVersion, VolumeInfo};
 use types::Lsn;
 
@@ -29,6 +30,32 @@ pub struct Imported {
     pub engine: EngineVersion,
     /// Where its log ends.
     pub lsn: Lsn,
+    /// Why it is known to have the source's rows.
+    #[doc(hidden)]
+    pub proof: Proof,
+}
+
+/// What shows that an import has the source's rows.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum Proof {
+    /// It is a copy of the pages.
+    Physical,
+    Compared(Compared),
+    /// Nothing does.
+    Skipped,
+}
+
+/// When an import that is not physical compares the copy with the source.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Comparison {
+    /// While it follows, and at the cutover what is left.
+    #[default]
+    Following,
+    /// Everything at the cutover, too.
+    Again,
+    Never,
 }
 
 /// A finished export.

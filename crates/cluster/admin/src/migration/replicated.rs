@@ -12,7 +12,7 @@ use migrate::Context;
 use registry::{CreateVolume, NameSuffix, Rewind, VolumeInfo, WithEngine};
 
 use super::clones::{clone, scratch_options};
-use super::outcomes::{Destination, Imported, Outcome, Step};
+use super::outcomes::{Comparison, Destination, Imported, Outcome, Proof, Step};
 use crate::engines::EngineRef;
 use crate::scratch::Scratch;
 use crate::{Progress, volumes};
@@ -26,6 +26,7 @@ pub(super) struct Import<'a> {
     pub migration: &'a dyn Migration,
     pub source: Box<dyn ImportSource>,
     pub destination: Destination<'a>,
+    pub comparison: Comparison,
     pub progress: &'a dyn Progress,
 }
 
@@ -179,14 +180,35 @@ impl<'a> Import<'a> {
         copied.inspect_err(|_| self.context.discard_or_warn(id))
     }
 
+    fn check_interrupt(&self) -> anyhow::Result<()> {
+        ensure!(!self.progress.is_cancelled(), "interrupted; the same command resumes the import");
+        Ok(())
+    }
+
+    fn prove(&self, copy: &Copy<'_>) -> anyhow::Result<Proof> {
+        if self.comparison == Comparison::Never {
+            return Ok(Proof::Skipped);
+        }
+        let report = |doing: &str| self.context.progress(|| doing.to_owned());
+        let compared = self.source.compare_finally(
+            &copy.dir,
+            self.comparison == Comparison::Again,
+            &report,
+        )?;
+        Ok(compared.map_or(Proof::Skipped, Proof::Compared))
+    }
+
     /// Returns when a cutover or a cancellation has deleted the copy.
     fn follow(&self, copy: &Copy<'_>) -> anyhow::Result<()> {
         let (mut said, mut asked) = (String::new(), None::<Instant>);
         loop {
-            ensure!(
-                !self.progress.is_cancelled(),
-                "interrupted; the same command resumes the import"
-            );
+            self.check_interrupt()?;
+            if self.comparison != Comparison::Never {
+                let go_on = |_: &str| self.check_interrupt();
+                self.source
+                    .compare(&copy.dir, &go_on)
+                    .or_else(|error| self.check_interrupt().and(Err(error)))?;
+            }
             if asked.is_none_or(|asked| asked.elapsed() >= REPORT_EVERY) {
                 asked = Some(Instant::now());
                 if self.loading().is_ok_and(|now| now.is_none_or(|now| now.id != copy.volume.id)) {
@@ -203,6 +225,7 @@ impl<'a> Import<'a> {
 
     fn cut_over(&self, copy: Copy<'_>, replaced: Option<VolumeInfo>) -> anyhow::Result<Imported> {
         let (context, control) = (self.context, &self.context.control);
+        let proof = self.prove(&copy)?;
         let position = self.source.settle(&copy.dir, &|| {
             std::thread::sleep(POLL_EVERY);
             context.progress(|| "waiting for the copy to catch up".to_owned())
@@ -236,7 +259,7 @@ impl<'a> Import<'a> {
             return Err(error);
         }
         let mut imported =
-            Imported { volume: cloned.volume, previous: None, engine, lsn: cloned.end };
+            Imported { volume: cloned.volume, previous: None, engine, lsn: cloned.end, proof };
         if let Some(old) = replaced {
             let request = Rewind { to: imported.volume.id };
             let moved = context

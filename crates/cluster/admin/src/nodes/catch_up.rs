@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use registry::{
-    Client, ControlStatus, Duty, InstanceInfo, InstanceRole, NODE_SILENT_MS, NodeInfo, NodeState,
-    VolumeInfo, is_unfinished,
+    Client, ControlStatus, Duty, InstanceInfo, InstanceRole, Member, NODE_SILENT_MS, NodeInfo,
+    NodeState, VolumeInfo, is_unfinished,
 };
 use types::{COPIES, GroupId, Lsn, NodeId, SegmentId};
 
 use super::closed;
-use super::pace::{POLL_EVERY, REPORT_EVERY};
-use super::survey::{Answers, Survey};
+use super::survey::{Answers, Survey, report_of};
 use crate::Progress;
+use crate::pace::{REPORT_EVERY, rest};
 
 /// Nodes that are well need so long to show it, so no wait gives up sooner.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
@@ -40,7 +40,7 @@ pub fn until_caught_up(
     loop {
         let waited = begun.elapsed();
         let mut without_writer = String::new();
-        let obstacles = match Survey::take(control) {
+        let obstacles = match survey(control) {
             Ok(survey) => {
                 without_writer = closed_volumes(&survey);
                 obstacles(&survey, &mut reached, waited)
@@ -66,7 +66,7 @@ pub fn until_caught_up(
             progress.say(&format!("waiting for {names}{reasons}"));
             told = Some(Instant::now());
         }
-        std::thread::sleep(POLL_EVERY);
+        rest(begun.elapsed() - waited);
     }
 }
 
@@ -86,7 +86,7 @@ impl CatchUp {
     /// The nodes that have been heard since the beginning, and have caught up to it.
     pub fn nodes(&mut self, control: &Client) -> Result<BTreeSet<String>, registry::Error> {
         let waited = self.begun.elapsed();
-        let survey = Survey::take(control)?;
+        let survey = survey(control)?;
         let late = obstacles(&survey, &mut self.reached, waited);
         let heard =
             survey.status.nodes.iter().filter(|node| {
@@ -99,16 +99,31 @@ impl CatchUp {
     }
 }
 
+/// A survey without the balancer's moves. They may go on for days, and the member that one replaces still counts.
+fn survey(control: &Client) -> Result<Survey, registry::Error> {
+    let mut survey = Survey::take(control)?;
+    let mut groups = survey.status.volumes.iter().flat_map(|volume| &volume.groups);
+    let is_moving = groups.any(|group| !group.joining.is_empty());
+    // A control plane of 0.3.0 has no balancer.
+    let moves = is_moving.then(|| control.balance().ok()).flatten().unwrap_or_default().moving;
+    for moved in moves.iter().filter(|moved| moved.reason.is_some()) {
+        let volume = survey.status.volumes.iter_mut().find(|volume| volume.name == moved.volume);
+        if let Some(group) = volume.and_then(|of| of.groups.get_mut(moved.group as usize)) {
+            group.joining.retain(|joining| joining.member.node != moved.to);
+        }
+    }
+    Ok(survey)
+}
+
 /// Names the volumes without a writer that have a copy being rebuilt or moved.
 fn closed_volumes(survey: &Survey) -> String {
     closed::note(&survey.status, |volume| {
         !is_unfinished(&volume.name)
             && volume.groups.iter().any(|group| {
                 let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
-                let members = group.members.iter();
-                let held = members.filter_map(|member| survey.answers.get(member.node.as_str()));
+                let report = |member: &Member| report_of(&survey.answers, member.node, segment);
                 !group.joining.is_empty()
-                    || held.flatten().any(|(id, report)| *id == segment && !report.full)
+                    || group.members.iter().filter_map(report).any(|report| !report.full)
             })
     })
 }
@@ -185,8 +200,8 @@ fn note_targets(reached: &mut Reached, volumes: &[VolumeInfo], answers: &Answers
     for volume in volumes {
         for group in &volume.groups {
             let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
-            let held = group.members.iter().filter_map(|member| answers.get(member.node.as_str()));
-            let full = held.flatten().filter(|(id, report)| *id == segment && report.full);
+            let held = group.members.iter().filter_map(|of| report_of(answers, of.node, segment));
+            let full = held.filter(|report| report.full);
             if quorum::can_recover(full.count()) {
                 reached.entry(segment).or_insert(furthest[&segment]);
             }
@@ -211,13 +226,11 @@ fn behind(volumes: &[VolumeInfo], answers: &Answers, reached: &Reached) -> BTree
             let segment = SegmentId { volume: volume.id, group: GroupId(group.id) };
             // What a dead writer had sent to some nodes only, its successor may have dropped meanwhile.
             let until = reached.get(&segment).min(now.get(&segment)).copied().unwrap_or_default();
-            let is_whole = |node: &str| {
-                let held = answers.get(node).into_iter().flatten();
-                let mut held = held.filter(|(id, _)| *id == segment);
-                held.any(|(_, report)| report.full && report.scl >= until)
+            let is_whole = |node: &NodeId| {
+                report_of(answers, *node, segment).is_some_and(|of| of.full && of.scl >= until)
             };
-            let members = group.members.iter().map(|member| member.node.to_string());
-            behind.extend(members.filter(|node| !is_whole(node)));
+            let members = group.members.iter().map(|member| member.node);
+            behind.extend(members.filter(|node| !is_whole(node)).map(|node| node.to_string()));
             behind.extend(group.joining.iter().map(|joining| joining.member.node.to_string()));
         }
     }

@@ -21,7 +21,7 @@ pub(super) fn note(status: &ControlStatus, is_awaited: impl Fn(&VolumeInfo) -> b
     }
     format!(
         "\n  no writer on {}: the control plane opens such a volume by itself to finish its copies, \
-         once it has been closed for `replace-after` (5m by default)",
+         once it has been closed for ten seconds",
         names.join(", ")
     )
 }

@@ -1,14 +1,17 @@
 //! Moves a node's segments to other nodes of its zone.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::Context as _;
+use input::size;
+use registry::balance::{Balance, NODE_ROOM_BYTES, NodeBalance};
 use registry::{Client, ControlStatus, Duty, GroupInfo, NodeInfo, VolumeInfo, is_unfinished};
 use types::NodeId;
 
 use super::closed;
-use super::pace::{POLL_EVERY, REPORT_EVERY};
 use crate::Progress;
+use crate::pace::{REPORT_EVERY, rest};
 
 /// Marks the node as draining or lost, and waits until it has no segment left, except those of unfinished volumes.
 pub fn evacuate(
@@ -21,6 +24,7 @@ pub fn evacuate(
     let mut told: Option<Instant> = None;
     let is_on_node = |volume: &VolumeInfo| groups_on(volume, name).next().is_some();
     while node.segments > 0 {
+        let begun = Instant::now();
         if told.is_none_or(|told| told.elapsed() >= REPORT_EVERY) {
             let mut note = String::new();
             if let Ok(status) = client.status() {
@@ -37,10 +41,11 @@ pub fn evacuate(
                     note += &format!("\n  unfinished: {unfinished}");
                 }
             }
+            note.extend(client.balance().ok().and_then(|balance| crowded_note(&balance, &node)));
             progress.say(&format!("{name}: {} segments left to move{note}", node.segments));
             told = Some(Instant::now());
         }
-        std::thread::sleep(POLL_EVERY);
+        rest(begun.elapsed());
         let nodes = client.topology()?.nodes;
         let found = nodes.into_iter().find(|node| node.name == name);
         node = found.with_context(|| format!("node {name} is no longer registered"))?;
@@ -50,6 +55,30 @@ pub fn evacuate(
         );
     }
     Ok(node)
+}
+
+/// A further progress line that names the nearly full nodes that a node's segments go to, or could go to.
+fn crowded_note(balance: &Balance, node: &NodeInfo) -> Option<String> {
+    let others =
+        balance.nodes.iter().filter(|other| other.az == node.az && other.name != node.name);
+    let targets = balance.moving.iter().filter(|one| one.from == node.name).map(|one| one.to);
+    let targets: BTreeSet<NodeId> = targets.collect();
+    let describe = |other: &NodeBalance| {
+        let (used, capacity) = other.used_bytes.zip(other.capacity_bytes)?;
+        let free = capacity.saturating_sub(used);
+        let largest = balance.moving.iter().filter(|one| one.to == other.name).map(|one| one.bytes);
+        let is_short = free < (capacity / 10).max(NODE_ROOM_BYTES + largest.max().unwrap_or(0));
+        is_short.then(|| format!("{} ({} free)", other.name, size::format(free)))
+    };
+    let waited_for = others.filter(|other| targets.is_empty() || targets.contains(&other.name));
+    let crowded: Vec<_> = waited_for.filter_map(describe).collect();
+    (!crowded.is_empty()).then(|| {
+        format!(
+            "\n  nearly full: {}; free space there, or add a node to zone {}",
+            crowded.join(", "),
+            node.az
+        )
+    })
 }
 
 fn groups_on(volume: &VolumeInfo, node: NodeId) -> impl Iterator<Item = &GroupInfo> {
@@ -108,6 +137,21 @@ mod tests {
         let mut status: ControlStatus = serde_json::from_value(status).expect("a status");
         status.nodes.iter_mut().take(draining).for_each(|node| node.duty = Duty::Draining);
         status
+    }
+
+    #[test]
+    fn a_nearly_full_node_of_the_zone_is_named() {
+        let note = |capacity: u64, free: u64| {
+            let node = |name: &str, free: u64| json!({"name": name, "az": &name[..1], "segments": 0, "capacity_bytes": capacity << 20, "used_bytes": (capacity - free) << 20});
+            let nodes = [node("a1", 1), node("a3", free), node("b3", 1)];
+            let balance = json!({"paused": false, "nodes": nodes, "moving": [], "planned": [], "completed": 0});
+            crowded_note(&serde_json::from_value(balance).expect("valid"), &status(&[], 1).nodes[0])
+        };
+        assert_eq!((note(2000, 500), note(100, 70)), (None, None));
+        assert!(
+            note(2000, 150).is_some_and(|note| note.contains("nearly full: a3 (150MB free); "))
+        );
+        assert!(note(100, 40).is_some_and(|note| note.contains("a3 (40MB free)")), "a small disk");
     }
 
     #[test]

@@ -4,7 +4,6 @@ mod catch_up;
 mod closed;
 mod drain;
 mod list;
-mod pace;
 mod scrub;
 mod survey;
 
@@ -13,4 +12,4 @@ pub use drain::evacuate;
 pub use list::Node;
 pub use scrub::{ScrubOptions, Scrubbed, scrub};
 pub use survey::{Answers, Survey};
-pub(crate) use survey::{ask_at, ask_nodes};
+pub(crate) use survey::{ask_at, ask_nodes, report_of};

@@ -114,8 +114,10 @@ fn ask(control: &Client, options: &ScrubOptions) -> anyhow::Result<Vec<Asked>> {
             "node {name} does not exist; see `sixfold node list`"
         );
     }
-    let meant =
-        |node: &&registry::NodeInfo| options.nodes.is_empty() || options.nodes.contains(&node.name);
+    let meant = |node: &&registry::NodeInfo| match options.nodes.is_empty() {
+        true => node.duty == registry::Duty::Serving || node.segments > 0,
+        false => options.nodes.contains(&node.name),
+    };
     let begin = |node: &registry::NodeInfo| {
         let begun = match &node.http {
             Some(address) => {

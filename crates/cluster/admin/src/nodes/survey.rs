@@ -12,7 +12,7 @@ use wire::{Message, SegmentReport, Speaker};
 /// A node that does not answer by then counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The segments that each node reports; a node that does not answer is absent.
+/// The segments that each node reports, in order; a node that does not answer is absent.
 pub type Answers = BTreeMap<String, Vec<(SegmentId, SegmentReport)>>;
 
 /// The nodes as the control plane and they themselves describe them, at one moment.
@@ -50,6 +50,16 @@ impl Survey {
     }
 }
 
+/// What a node has answered about one segment.
+pub(crate) fn report_of(
+    answers: &Answers,
+    node: NodeId,
+    segment: SegmentId,
+) -> Option<&SegmentReport> {
+    let held = answers.get(node.as_str())?;
+    Some(&held[held.binary_search_by_key(&segment, |(id, _)| *id).ok()?].1)
+}
+
 /// Asks all nodes that the control plane knows what they hold.
 pub(crate) fn ask_nodes(status: &ControlStatus) -> Answers {
     let addresses = status.nodes.iter().map(|node| (node.name.to_string(), node.address.clone()));
@@ -75,7 +85,10 @@ fn ask(cluster: ClusterId, node: NodeId, address: &str) -> Option<Vec<(SegmentId
     let party = Party { cluster, from: Speaker::Control, az: None, az_latency: Duration::ZERO };
     let mut node = Link::connect(node, address, &party, NODE_TIMEOUT).ok()?;
     match node.call(&Message::ListSegments).ok()? {
-        Message::Segments(segments) => Some(segments),
+        Message::Segments(mut segments) => {
+            segments.sort_by_key(|(id, _)| *id);
+            Some(segments)
+        }
         _ => None,
     }
 }

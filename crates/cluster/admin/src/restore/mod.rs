@@ -80,12 +80,20 @@ impl Planned {
         let (volume, target) = &resolve(control, &bucket, volume, target)?;
         let index = index_for(&bucket, control, volume, target, progress)?;
         bucket.check_keys(index.volume)?;
-        let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress))?;
-        let is_live =
-            || control.and_then(|control| live_volume(control, &bucket, volume)).is_some();
-        let may_end_early = *target == Target::Latest && !is_live();
-        let early_end = may_end_early.then(|| catalog::early_end(&bucket, plan.index.volume));
-        let warning = early_end.transpose()?.flatten();
+        let id = index.volume;
+        // A running archiver uploads several objects at once.
+        let early_end = || match control.and_then(|control| live_volume(control, &bucket, volume)) {
+            Some(_) => Ok(None),
+            None => catalog::early_end(&bucket, id),
+        };
+        let plan = Plan::new(&bucket, index, target, BACKUP_HOOKS, &mut steps(progress));
+        let plan = plan.inspect_err(|_| {
+            early_end()
+                .into_iter()
+                .flatten()
+                .for_each(|why| progress.say(&format!("warning: {why}")));
+        })?;
+        let warning = if *target == Target::Latest { early_end()? } else { None };
         warning.iter().for_each(|why| progress.say(&format!("warning: {why}")));
         bucket.be_patient();
         let settings = engines::of(&plan.index.engine).pages_changed_by_restore();

@@ -7,10 +7,11 @@ use registry::Client;
 /// Fails if the nodes lack the room for six copies of `bytes`. They are asked through any volume that exists, so nothing
 /// is known in an empty installation.
 pub(super) fn check(control: &Client, bytes: u64) -> anyhow::Result<()> {
-    let Some(any) = control.volumes()?.into_iter().find(|volume| volume.initialized) else {
+    let Some(any) = control.volumes_in_brief()?.into_iter().find(|volume| volume.initialized)
+    else {
         return Ok(());
     };
-    let answers = backup::restore::seed::file_use(&any).into_iter().flatten();
+    let answers = backup::restore::seed::file_use(&control.volume(any.id)?).into_iter().flatten();
     let free: Vec<u64> =
         answers.filter_map(|(_, answer)| answer.ok()?.first()?.free_bytes).collect();
     judge(bytes, control.topology()?.nodes.len(), &free)

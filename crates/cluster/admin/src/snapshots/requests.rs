@@ -75,7 +75,7 @@ pub fn delete(
     name: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<Snapshot> {
-    let volumes = control.volumes()?;
+    let volumes = control.volumes_in_brief()?;
     let live = volumes.iter().find(|live| live.name == volume || live.id.to_string() == volume);
     let live = live.map(|live| live.id);
     let (holders, mut failure) = holders(Some(control), bucket, volume, live)?;

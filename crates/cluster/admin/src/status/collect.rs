@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use registry::{Client, ControlStatus, Health, InstanceInfo, NodeState, StallCause, VolumeInfo};
-use types::{Lsn, NodeId, VolumeId};
+use types::{GroupId, Lsn, NodeId, SegmentId, VolumeId};
 use wire::SegmentReport;
 
 use super::report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
-use crate::nodes::{Answers, ask_nodes};
+use crate::nodes::{Answers, ask_nodes, report_of};
 
 /// A process without a heartbeat for longer counts as down.
 const SILENT_MS: u64 = 5_000;
 
 /// Status of a deployment named by its control plane.
 pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
-    let status = control.status()?;
+    let status = status_with_groups(control, volume)?;
     let answers = ask_nodes(&status);
     let mut processes = vec![ProcessLine {
         role: "control".to_owned(),
@@ -45,7 +45,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         az: instance.heartbeat.az.map(|az| az.to_string()),
         pid: Some(instance.heartbeat.daemon_pid),
         address: instance.heartbeat.endpoint.clone(),
-        state: heard(Some(instance.seen_ms_ago)),
+        state: heard(Some(instance.seen_ms_ago).filter(|_| !has_stopped(instance))),
         node_state: None,
         last_error: None,
     }));
@@ -54,6 +54,20 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
     let instances = of_it.map(instance_line).collect();
     let report = assemble(Some(&status), &answers, volume, processes, instances);
     Ok(with_health(with_replicas(report, &control.replicas()?), &control.health()?, &answers))
+}
+
+/// The control plane's status, with all groups of only this volume.
+pub(super) fn status_with_groups(
+    control: &Client,
+    volume: &str,
+) -> Result<ControlStatus, registry::Error> {
+    let mut status = control.status_in_brief()?;
+    if let Some(brief) = status.volumes.iter_mut().find(|known| known.name == volume)
+        && let Some(whole) = control.volume_named(volume)?
+    {
+        *brief = whole;
+    }
+    Ok(status)
 }
 
 /// Adds what the replicas report of their replay.
@@ -114,6 +128,11 @@ fn heard(seen_ms_ago: Option<u64>) -> String {
     if alive { "running" } else { "down" }.to_owned()
 }
 
+/// Whether the instance has sent its last heartbeat.
+fn has_stopped(info: &InstanceInfo) -> bool {
+    info.heartbeat.state() == registry::InstanceState::Stopped
+}
+
 pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
     let beat = &info.heartbeat;
     let alive = info.seen_ms_ago < SILENT_MS;
@@ -161,16 +180,14 @@ pub(super) fn assemble(
 fn groups_of(info: &VolumeInfo, answers: &Answers) -> Vec<Group> {
     let member = |group: u32, node: NodeId| {
         let held = answers.get(node.as_str());
-        let report = held.and_then(|held| {
-            held.iter().find(|(id, _)| id.volume == info.id && id.group.0 == group)
-        });
+        let report = report_of(answers, node, SegmentId { volume: info.id, group: GroupId(group) });
         GroupMember {
             node: node.to_string(),
-            scl: report.map(|(_, report)| report.scl.to_string()),
+            scl: report.map(|report| report.scl.to_string()),
             state: match (held, report) {
                 (None, _) => "down",
                 (Some(_), None) => "missing",
-                (_, Some((_, report))) => state_of(report),
+                (_, Some(report)) => state_of(report),
             }
             .to_owned(),
         }
@@ -243,6 +260,7 @@ fn volume(
             let writes = told.heartbeat.role == registry::InstanceRole::Writer;
             let line = instances.iter().find(|line| line.name == told.heartbeat.name);
             writes
+                && !has_stopped(told)
                 && line.is_some_and(|line| line.daemon_pid.is_some())
                 && info.is_some_and(|info| {
                     (info.id, info.epoch) == (told.heartbeat.volume, told.heartbeat.epoch)
@@ -286,6 +304,27 @@ fn volume(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_whose_writer_has_just_stopped_is_not_writable() {
+        const ID: &str = "00000000000000000000000000000001";
+        let shown = |state: &str| {
+            let instance = serde_json::json!({
+                "name": "w", "role": "writer", "volume": ID, "epoch": 1, "timeline": 1, "state": state,
+                "endpoint": "", "pid": 1, "daemon_pid": 1, "data_dir": "", "replay_lsn": null,
+                "az": null, "vcl": null, "vdl": null, "low_water_mark": null, "seen_ms_ago": 100,
+            });
+            let volume = serde_json::json!({
+                "cluster": ID, "id": ID, "name": "main", "epoch": 1, "timeline": 1, "geometry_epoch": 1,
+                "group_bytes": 1, "initialized": true, "writer": "w", "groups": []
+            });
+            let status = serde_json::json!({"cluster": ID, "pid": 1, "nodes": [], "volumes": [volume], "instances": [instance]});
+            let status: ControlStatus = serde_json::from_value(status).expect("a status");
+            let instances = status.instances.iter().map(instance_line).collect();
+            assemble(Some(&status), &Answers::new(), "main", Vec::new(), instances).volume.state
+        };
+        assert_eq!([shown("ready"), shown("stopped")], ["writable", "no writer"]);
+    }
 
     #[test]
     fn nodes_get_the_words_of_the_node_list_and_keep_the_released_ones() {

@@ -131,7 +131,7 @@ pub struct Instance {
     pub state: String,
     /// Log that a writer has sent to each copy.
     pub shipped_bytes_per_copy: Option<u64>,
-    /// What it costs to keep the page versions that a PostgreSQL replica reads.
+    /// What it costs to keep the page versions that a replica reads.
     pub hold: Option<registry::Hold>,
     /// Why a replica is still `starting`, if it knows.
     pub waiting_for: Option<registry::StartObstacle>,

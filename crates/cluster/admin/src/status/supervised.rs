@@ -6,7 +6,7 @@ use registry::{Client, InstanceInfo, NodeInfo, READER_ENDPOINT, WRITER_ENDPOINT}
 use system::processes::Process;
 use types::ClusterId;
 
-use super::collect::{assemble, instance_line, with_health, with_replicas};
+use super::collect::{assemble, instance_line, status_with_groups, with_health, with_replicas};
 use super::report::{Endpoints, Instance, ProcessLine, Report};
 use crate::nodes::{Answers, ask_at};
 
@@ -48,12 +48,18 @@ pub struct Member {
 
 /// The status of one of the cluster's volumes.
 pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
-    let status = own.control.as_ref().and_then(|control| control.status().ok());
+    let status = own.control.as_ref().and_then(|control| status_with_groups(control, volume).ok());
     let cluster = status.as_ref().map(|status| status.cluster).or(own.cluster);
     let running = own.members.iter().filter(|member| {
         member.role == "node" && member.process.is_some_and(|process| !process.is_stopped())
     });
     let addresses = running.map(|node| (node.name.clone(), node.address.clone()));
+    // Nodes may have been started by hand beside the cluster's own.
+    let is_own = |name: &str| own.members.iter().any(|member| member.name == name);
+    let others = status.iter().flat_map(|status| &status.nodes);
+    let others = others.filter(|node| !is_own(node.name.as_str()));
+    let addresses =
+        addresses.chain(others.map(|node| (node.name.to_string(), node.address.clone())));
     let answers = cluster.map(|cluster| ask_at(cluster, addresses.collect())).unwrap_or_default();
     let ailment = |name: &str| {
         let mut nodes = status.iter().flat_map(|status| &status.nodes);

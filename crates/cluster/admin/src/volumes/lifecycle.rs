@@ -10,13 +10,12 @@ use super::lookup::{find, lookup};
 use super::report::Deleted;
 use crate::Progress;
 use crate::engines::{self, BACKUP_HOOKS};
+use crate::pace::rest;
 use crate::progress::steps;
 
 /// A node not heard for longer is away: its part of a deletion is not waited for.
 const AWAY_MS: u64 = 5_000;
-/// Between two looks at how far a deletion is.
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// Between two lines about it.
+/// Between two lines about how far a deletion is.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Longest wait for the nodes that answer.
 const FREED_WITHIN: Duration = Duration::from_secs(60);
@@ -54,18 +53,34 @@ pub fn delete(
     progress: &dyn Progress,
 ) -> anyhow::Result<Deleted> {
     let volume = find(control, name)?;
-    let mut used = control.delete_volume(volume.id, &DeleteVolume { force })?;
+    let used = control.delete_volume(volume.id, &DeleteVolume { force })?;
+    Ok(until_freed(used, || control.volume_use(volume.id), progress))
+}
+
+/// The volume is deleted by now, so a look that fails is no reason to fail.
+fn until_freed(
+    mut used: VolumeUse,
+    mut look: impl FnMut() -> Result<VolumeUse, registry::Error>,
+    progress: &dyn Progress,
+) -> Deleted {
     let begun = Instant::now();
-    let mut told = begun;
+    let (mut told, mut took) = (begun, Duration::ZERO);
     while waited_for(&used) && begun.elapsed() < FREED_WITHIN && !progress.is_cancelled() {
         if told.elapsed() >= REPORT_EVERY {
             progress.say(&Deleted::new(&used).to_string());
             told = Instant::now();
         }
-        std::thread::sleep(POLL_EVERY);
-        used = control.volume_use(volume.id)?;
+        rest(took);
+        let asked = Instant::now();
+        match look() {
+            Ok(now) => used = now,
+            Err(error) => {
+                progress.say(&format!("deleted; still waiting to hear of its space: {error}"))
+            }
+        }
+        took = asked.elapsed();
     }
-    Ok(Deleted::new(&used))
+    Deleted::new(&used)
 }
 
 /// Whether a node that answers holds something still.
@@ -79,4 +94,32 @@ fn waited_for(used: &VolumeUse) -> bool {
 /// Refuses `NAME.loading`, which the control plane accepts for imports. It checks unfinished restores' names itself.
 fn check_name(name: &str) -> anyhow::Result<()> {
     if registry::final_name(name).is_some() { Ok(()) } else { migrate::import::check_name(name) }
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::Holder;
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_outlasts_a_control_plane_that_does_not_answer_once() {
+        let used = |segments| VolumeUse {
+            volume: types::VolumeId(1),
+            name: "main".to_owned(),
+            deleted: true,
+            live_bytes: None,
+            holders: vec![Holder {
+                node: "a1".parse().expect("a name"),
+                seen_ms_ago: Some(0),
+                segments,
+            }],
+        };
+        let silence =
+            registry::Error::Unreachable { address: String::new(), reason: "timeout".to_owned() };
+        let mut answers = [Err(silence), Ok(used(Some(Vec::new())))].into_iter();
+        let deleted =
+            until_freed(used(None), || answers.next().expect("no third look"), &crate::Terminal);
+        assert_eq!(deleted.to_string(), "deleted volume main; space freed on a1");
+    }
 }

@@ -1,6 +1,6 @@
 //! Finds a volume by its name, and says what there is if it is missing.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use backup::Bucket;
 use registry::{Client, NameSuffix, VolumeInfo};
 
@@ -8,7 +8,7 @@ use registry::{Client, NameSuffix, VolumeInfo};
 const CHOICES_MAX: usize = 10;
 
 pub(crate) fn lookup(control: &Client, name: &str) -> anyhow::Result<Option<VolumeInfo>> {
-    Ok(control.volumes()?.into_iter().find(|volume| volume.name == name))
+    Ok(control.volume_named(name)?)
 }
 
 /// The volume of this name.
@@ -18,9 +18,11 @@ pub fn find(control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
 
 /// The same for a name from `--volume`, which the user may have left at its default.
 pub fn find_selected(control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
-    let all = control.volumes()?;
-    let found = all.iter().find(|volume| volume.name == name).cloned();
-    found.with_context(|| with_choices(name, all.iter().map(|volume| volume.name.as_str())))
+    if let Some(found) = lookup(control, name)? {
+        return Ok(found);
+    }
+    let all = control.volumes_in_brief()?;
+    bail!(with_choices(name, all.iter().map(|volume| volume.name.as_str())))
 }
 
 pub(super) fn missing(name: &str) -> String {
@@ -44,7 +46,8 @@ pub(crate) fn live_volume(
 ) -> Option<VolumeInfo> {
     control.backup().ok()?.config.filter(|config| config.url == bucket.to_string())?;
     let is_it = |of: &VolumeInfo| of.name == volume || of.id.to_string() == volume;
-    control.volumes().ok()?.into_iter().find(is_it).filter(|of| of.initialized)
+    let found = control.volumes_in_brief().ok()?.into_iter().find(is_it)?;
+    control.volume(found.id).ok().filter(|of| of.initialized)
 }
 
 #[cfg(test)]

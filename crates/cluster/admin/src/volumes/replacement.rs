@@ -15,7 +15,7 @@ pub fn check_same_database(
     volume: &VolumeInfo,
     source: &backup::Index,
 ) -> anyhow::Result<()> {
-    let mut own = control.volumes()?;
+    let mut own = control.volumes_in_brief()?;
     // An index learns a new name only when it is next written.
     let source = own
         .iter()
@@ -91,7 +91,7 @@ pub fn check_servable(
 
 /// The volumes whose writers took clients when they were last heard.
 pub(crate) fn served_volumes(control: &Client) -> Vec<VolumeId> {
-    let instances = control.status().into_iter().flat_map(|status| status.instances);
+    let instances = control.status_in_brief().into_iter().flat_map(|status| status.instances);
     let serving = instances.map(|instance| instance.heartbeat).filter(|beat| {
         beat.role == InstanceRole::Writer
             && matches!(beat.state(), InstanceState::Ready | InstanceState::Stopping)
@@ -129,7 +129,7 @@ pub fn verify_replacement(
     crate::names::wait_until_recorded(control, &volume.name, progress);
     waited.map_err(|error| {
         let name = &volume.name;
-        let volumes = control.volumes().unwrap_or_default();
+        let volumes = control.volumes_in_brief().unwrap_or_default();
         let numbered = volumes.iter().filter_map(|other| match NameSuffix::split(&other.name) {
             (base, Some(suffix)) if base == name => Some((suffix.number()?, other.name.as_str())),
             _ => None,

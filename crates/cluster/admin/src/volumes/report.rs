@@ -1,12 +1,15 @@
 //! Volumes with their sizes. Field names are a contract with scripts; fields may be added.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::Context as _;
 use registry::{
-    Activation, Client, ControlStatus, EngineVersion, InstanceInfo, VolumeInfo, VolumeUse,
+    Activation, Client, ControlStatus, EngineVersion, InstanceInfo, SegmentUse, VolumeInfo,
+    VolumeUse, WithEngine,
 };
 use serde::Serialize;
+use types::NodeId;
 
 use super::activation::activation;
 use super::lookup::missing;
@@ -103,7 +106,11 @@ impl Volume {
         let mut open = status.instances.iter().filter(|told| has_open(told, info)).peekable();
         let is_open = open.peek().is_some();
         let writer = open.find(|told| info.writer.as_ref() == Some(&told.heartbeat.name));
-        let groups: Vec<Group> = info.groups.iter().map(|group| group_of(group, used)).collect();
+        let held = used.holders.iter().flat_map(|holder| {
+            holder.segments.iter().flatten().map(|segment| ((holder.node, segment.group), segment))
+        });
+        let held = held.collect();
+        let groups: Vec<Group> = info.groups.iter().map(|group| group_of(group, &held)).collect();
         Volume {
             name: info.name.clone(),
             id: info.id.to_string(),
@@ -136,13 +143,9 @@ fn has_open(told: &InstanceInfo, info: &VolumeInfo) -> bool {
     told.heartbeat.volume == info.id && told.seen_ms_ago < SILENT_MS && works
 }
 
-fn group_of(info: &registry::GroupInfo, used: &VolumeUse) -> Group {
-    let held = |node| {
-        let holder = used.holders.iter().find(|holder| holder.node == node)?;
-        holder.segments.as_ref()?.iter().find(|segment| segment.group == info.id)
-    };
+fn group_of(info: &registry::GroupInfo, held: &BTreeMap<(NodeId, u32), &SegmentUse>) -> Group {
     let member = |member: &registry::Member| {
-        let held = held(member.node);
+        let held = held.get(&(member.node, info.id));
         Member {
             node: member.node.to_string(),
             file_bytes: held.map(|held| held.file_bytes),
@@ -201,14 +204,14 @@ pub fn show(control: &Client, name: &str) -> anyhow::Result<Volume> {
 }
 
 fn describe(control: &Client, name: Option<&str>) -> anyhow::Result<Vec<Volume>> {
-    let status = control.status()?;
+    let status = control.status_in_brief()?;
     let mut found = Vec::new();
     for info in status.volumes.iter().filter(|info| name.is_none_or(|name| info.name == name)) {
         let used = control.volume_use(info.id)?;
         if !used.deleted {
-            let engine = control.volume_with_engine(info.id)?.engine;
+            let WithEngine { volume: info, engine } = control.volume_with_engine(info.id)?;
             let activation = activation(control, info.id);
-            found.push(Volume { activation, ..Volume::new(&status, info, engine, &used) });
+            found.push(Volume { activation, ..Volume::new(&status, &info, engine, &used) });
         }
     }
     Ok(found)

@@ -77,13 +77,13 @@ fn is_served(
     (since, earlier): (Instant, Duration),
     heard: &mut Option<String>,
 ) -> Result<bool, registry::Error> {
-    let volumes = control.volumes()?;
+    let volumes = control.volumes_in_brief()?;
     let had_name = |id| {
         let name = volumes.iter().find(|other| other.id == id).map_or("", |other| &other.name);
         registry::is_set_aside(name) && NameSuffix::split(name).0 == volume.name
     };
     let (mut is_running, waited) = (false, since.elapsed());
-    for instance in control.status()?.instances {
+    for instance in control.status_in_brief()?.instances {
         let (beat, silent) = (&instance.heartbeat, instance.seen_ms_ago);
         let is_on_its_way = had_name(beat.volume) && beat.state() != InstanceState::Stopped;
         if silent < SILENT_MS && (beat.volume == volume.id || is_on_its_way) {

@@ -85,30 +85,36 @@ fn common_facts(client: &Client, addresses: &str) -> Facts {
     }
 }
 
-/// Only a volume whose members were all seeded can be a lazy restore. One with a node down is not asked about.
+/// Only a volume whose members were all seeded can be a lazy restore.
 fn failed_downloads(survey: &Survey) -> Vec<(String, Download)> {
-    let is_asked = |volume: &&registry::VolumeInfo| {
+    let is_seeded = |volume: &&registry::VolumeInfo| {
         let mut members = volume.groups.iter().flat_map(|group| &group.members);
-        members.all(|member| {
-            member.since > registry::first_members()
-                && survey.check_up(member.node.as_str()).is_ok()
-        })
+        members.all(|member| member.since > registry::first_members())
     };
     let failure = |volume: &registry::VolumeInfo| {
-        let why = match admin::volumes::Files::of(volume) {
-            Ok(files) => files.nodes.into_iter().find_map(|node| {
-                let (name, why) = (node.name, node.problem?);
-                match (node.answers, node.remote_objects) {
-                    (true, 0) => None,
-                    (true, _) => Some(Download::Failing { node: name, why }),
-                    (false, _) => Some(Download::Unknown(format!("node {name}: {why}"))),
-                }
-            })?,
-            Err(error) => Download::Unknown(format!("{error:#}")),
-        };
-        Some((volume.name.clone(), why))
+        Some((volume.name.clone(), failed_download(survey, volume.clone())?))
     };
-    survey.status.volumes.iter().filter(is_asked).filter_map(failure).collect()
+    survey.status.volumes.iter().filter(is_seeded).filter_map(failure).collect()
+}
+
+/// Nodes that are down are not asked: each would cost a timeout, and another check reports them.
+fn failed_download(survey: &Survey, mut volume: registry::VolumeInfo) -> Option<Download> {
+    for group in &mut volume.groups {
+        group.members.retain(|member| survey.check_up(member.node.as_str()).is_ok());
+    }
+    let nodes = match admin::volumes::Files::of(&volume) {
+        Ok(files) => files.nodes,
+        Err(error) => return Some(Download::Unknown(format!("{error:#}"))),
+    };
+    let problems = || nodes.iter().filter_map(|node| Some((node, node.problem.clone()?)));
+    if let Some((node, why)) = problems().find(|(node, _)| node.remote_objects > 0) {
+        return Some(Download::Failing { node: node.name.clone(), why });
+    }
+    if let Some(group) = volume.groups.iter().find(|group| group.members.is_empty()) {
+        return Some(Download::Unknown(format!("no node of group {} is up", group.id)));
+    }
+    let (node, why) = problems().find(|(node, _)| !node.answers)?;
+    Some(Download::Unknown(format!("node {}: {why}", node.name)))
 }
 
 fn ask_control(client: &Client) -> Result<Control, registry::Error> {

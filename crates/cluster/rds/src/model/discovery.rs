@@ -139,7 +139,7 @@ impl Discovery {
 
     /// The cluster whose volume this is, or was until a rewind.
     fn cluster_of(&self, backup: &Backup) -> Result<Option<DbCluster>> {
-        let exists = self.control.volumes()?.iter().any(|volume| {
+        let exists = self.control.volumes_in_brief()?.iter().any(|volume| {
             volume.id == backup.volume && NameSuffix::split(&volume.name).0 == backup.name
         });
         let mut clusters = self.control.clusters()?.into_iter().map(|status| status.cluster);

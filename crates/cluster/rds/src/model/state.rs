@@ -56,7 +56,7 @@ impl State<'_> {
             control,
             region: &api.config.region,
             clusters: control.clusters()?,
-            volumes: control.volumes()?,
+            volumes: control.volumes_in_brief()?,
             snapshots: snapshots::all(control)?,
             subnet_groups: OnceCell::new(),
             globals: control.globals()?,

@@ -10,7 +10,7 @@ use crate::model::store::Stored;
 use crate::{Api, Time};
 
 fn volume(api: &Api, copy: &Snapshot) -> anyhow::Result<Option<VolumeInfo>> {
-    Ok(api.control.volumes()?.into_iter().find(|volume| volume.name == copy.volume_name()))
+    Ok(api.control.volume_named(&copy.volume_name())?)
 }
 
 /// Restores a copy's volume and records it, unless that is done.

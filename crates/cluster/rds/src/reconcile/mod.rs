@@ -6,6 +6,7 @@
 mod backups;
 mod claims;
 mod copies;
+mod differences;
 mod observer;
 mod operations;
 mod rename;

@@ -9,7 +9,7 @@ use registry::{
     NodeState,
 };
 
-use super::stalls;
+use super::{differences, stalls};
 use crate::model::events::Source;
 use crate::model::state::is_stall;
 
@@ -25,6 +25,7 @@ pub(super) struct Observer {
     /// Whether each node is up, full or silent, and whether it is receiving segments.
     nodes: BTreeMap<String, (NodeState, bool)>,
     stalls: stalls::Recorder,
+    differences: differences::Recorder,
     /// Since when the control plane has not answered.
     missed_since: Option<Instant>,
 }
@@ -64,6 +65,7 @@ impl Observer {
         }
         if health.version.is_some() {
             self.stalls.observe(control, clusters);
+            self.differences.observe(control, clusters);
         }
         clusters.iter().for_each(|status| self.observe_writer(control, status));
         let Some(before) = self.clusters.replace(clusters.to_vec()) else { return };

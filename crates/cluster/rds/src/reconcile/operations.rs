@@ -128,7 +128,7 @@ fn finish(
 }
 
 fn volume(control: &Client, name: &str) -> Result<Option<VolumeInfo>, registry::Error> {
-    Ok(control.volumes()?.into_iter().find(|volume| volume.name == name))
+    control.volume_named(name)
 }
 
 fn unless_created(
@@ -240,7 +240,7 @@ fn delete(api: &Api, cluster: &DbCluster, last: Option<&(String, String)>) -> an
         let is_replaced =
             |of: &&VolumeInfo| history.value.iter().any(|backtrack| backtrack.replaced == of.id);
         for volume in control
-            .volumes()?
+            .volumes_in_brief()?
             .iter()
             .filter(|of| registry::is_set_aside(&of.name))
             .filter(is_replaced)

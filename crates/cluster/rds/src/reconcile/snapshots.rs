@@ -103,7 +103,7 @@ fn take(api: &Api, snapshot: &Snapshot, backup: &BackupState) -> anyhow::Result<
     // Asked first: a volume that is deleted after this may still have had its snapshot taken.
     let is_live = api
         .control
-        .volumes()?
+        .volumes_in_brief()?
         .iter()
         .any(|of| of.id == *volume && of.name == snapshot.volume_name());
     let unusable = "the API server cannot use the backup";

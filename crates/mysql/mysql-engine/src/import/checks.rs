@@ -1,7 +1,8 @@
 //! What keeps a server from being imported, and what will be different afterwards.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use engine::migration::Inspection;
+use mysql::compare::{Origin, Sql, Table, TableName, fields, quoted};
 use registry::EngineVersion;
 
 use super::remote::Remote;
@@ -12,6 +13,12 @@ const NAMES_LISTED_MAX: usize = 10;
 pub(super) const USER_TABLES: &str = "FROM information_schema.tables WHERE table_type <> 'VIEW' \
     AND table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 pub(super) const NOT_INNODB: &str = "engine <> 'InnoDB'";
+const VERSIONED_CHILD: &str = "table_type = 'SYSTEM VERSIONED' AND (table_schema, table_name) IN (SELECT constraint_schema, \
+    table_name FROM information_schema.referential_constraints WHERE CONCAT(update_rule, delete_rule) RLIKE 'CASCADE|SET')";
+/// Generated columns that may depend on the session that wrote them.
+const RECOMPUTED: &str = "(table_schema, table_name) IN (SELECT table_schema, table_name FROM information_schema.columns \
+    GROUP BY 1, 2 HAVING MAX(extra LIKE '%STORED%' AND generation_expression RLIKE '/|unix|week|name[(]|format[(]') \
+    OR MAX(extra LIKE '%STORED%' AND generation_expression NOT LIKE 'ROW %') AND MAX(data_type = 'timestamp'))";
 /// Those that applications notice.
 const SETTINGS: &str = "'character_set_server', 'collation_server', 'event_scheduler', 'explicit_defaults_for_timestamp', \
     'group_concat_max_len', 'innodb_buffer_pool_size', 'innodb_strict_mode', 'lower_case_table_names', \
@@ -22,17 +29,19 @@ pub(super) fn series(version: &str) -> Option<(u32, u32)> {
     numbers.next()?.zip(numbers.next()?)
 }
 
-/// The quoted names of the users' tables for which the condition holds.
-pub(super) fn tables(remote: &mut Remote, condition: &str) -> Result<Vec<String>> {
-    let rows =
-        remote.rows(&format!("SELECT table_schema, table_name {USER_TABLES} AND ({condition})"))?;
-    let name = |row: &Vec<String>| {
-        row.iter().map(|part| mywire::identifier(part)).collect::<Vec<_>>().join(".")
-    };
-    Ok(rows.iter().map(name).collect())
+/// The users' tables for which the condition holds.
+pub(super) fn names(session: &mut dyn Sql, condition: &str) -> Result<Vec<TableName>> {
+    let rows = session
+        .rows(&format!("SELECT table_schema, table_name {USER_TABLES} AND ({condition})"))?;
+    rows.into_iter().map(|row| fields(row).map(TableName::from)).collect()
 }
 
-fn listed(names: &[String]) -> String {
+/// The same in quotes.
+fn tables(remote: &mut Remote, condition: &str) -> Result<Vec<String>> {
+    Ok(names(remote, condition)?.iter().map(quoted).collect())
+}
+
+pub(super) fn listed(names: &[String]) -> String {
     match names.split_at_checked(NAMES_LISTED_MAX) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
@@ -49,7 +58,7 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
     let least = own.max(replaced.and_then(|replaced| series(&replaced.version)));
     let programs = crate::programs::installed().find(|programs| series(programs.series()) >= least);
     let programs = programs.with_context(|| format!("the source runs {release}, and this host has no supported MariaDB as new as it and the volume"))?;
-    programs.tool("mariadb-dump")?;
+    programs.tool("mariadb-dump").and(programs.tool("mariadb-binlog"))?;
     check_privileges(remote)?;
     check_binlog(remote)?;
     for (condition, what) in [
@@ -81,6 +90,7 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
             listed(&names)
         );
     }
+    check_periods(remote)?;
     let views = remote.column(
         "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
          WHERE table_type = 'VIEW' AND table_schema NOT IN ('sys', 'mysql') AND (table_schema, table_name) \
@@ -95,6 +105,30 @@ pub(super) fn inspect(remote: &mut Remote, replaced: Option<&EngineVersion>) -> 
         .value(&format!("IFNULL(SUM(data_length + index_length), 0) {USER_TABLES}"))?
         .parse()?;
     Ok(Inspection { version: programs.engine(), bytes, warnings: warnings(remote)? })
+}
+
+/// A cascade under a clock that was set back leaves such rows, and no statement can insert them.
+fn check_periods(remote: &mut Remote) -> Result<()> {
+    for name in names(remote, "table_type = 'SYSTEM VERSIONED'")? {
+        let columns =
+            Table::describe(remote, &name)?.map(|table| table.columns).unwrap_or_default();
+        let end = |origin| {
+            columns.iter().find(|column| column.origin == origin).map(|column| &column.name)
+        };
+        let (Some(start), Some(end), name) =
+            (end(Origin::RowStart), end(Origin::RowEnd), quoted(&name))
+        else {
+            continue;
+        };
+        let reversed =
+            format!("SELECT 1 FROM {name} FOR SYSTEM_TIME ALL WHERE {start} > {end} LIMIT 1");
+        ensure!(
+            remote.rows(&reversed)?.is_empty(),
+            "table {name} has history whose {end} is before its {start}, which cannot be loaded; remove that with \
+             DELETE HISTORY FROM {name} BEFORE SYSTEM_TIME, and a time after the last such {end}"
+        );
+    }
+    Ok(())
 }
 
 /// Without these, a dump would leave things out in silence.
@@ -143,11 +177,14 @@ fn check_binlog(remote: &mut Remote) -> Result<()> {
     );
     // Other engines keep the first rows of a statement that fails, and InnoDB would not.
     let format = remote.value("@@GLOBAL.binlog_format")?;
-    ensure!(
-        format == "ROW" || format == "MIXED" && tables(remote, NOT_INNODB)?.is_empty(),
-        "statements can give other rows in the copy; on the source, SET GLOBAL binlog_format = ROW and reconnect its clients"
-    );
-    Ok(())
+    let cause = match (&*format, &tables(remote, NOT_INNODB)?[..]) {
+        ("ROW", _) | ("MIXED", []) => return Ok(()),
+        ("MIXED", names) => format!(" for tables that are not InnoDB's ({})", listed(names)),
+        _ => String::new(),
+    };
+    bail!(
+        "statements can give other rows in the copy{cause}; on the source, SET GLOBAL binlog_format = ROW and reconnect its clients"
+    )
 }
 
 fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
@@ -158,7 +195,25 @@ fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
          'character_set_server', global_value <> 'utf8mb4', global_value_origin NOT IN ('COMPILE-TIME', 'AUTO') \
          OR variable_name RLIKE 'zone|isolation' AND global_value <> default_value) ORDER BY 1"
     ))?;
+    let inexact = remote.value(
+        "CONCAT_WS(' and ', IF(@@GLOBAL.binlog_format = 'ROW', NULL, 'binlog_format = ROW'), \
+         IF(@@GLOBAL.binlog_row_image = 'FULL', NULL, 'binlog_row_image = FULL'))",
+    )?;
     let all = [
+        (
+            "the binary log does not have whole rows, so the cutover compares every busy table again while writes are stopped; \
+             for a short pause, give the source",
+            inexact,
+        ),
+        (
+            "the binary log lacks the times of cascades into these versioned tables, so each is copied again after one",
+            listed(&tables(remote, VERSIONED_CHILD)?),
+        ),
+        (
+            "these tables store generated columns, which are computed again; the import fails for one whose values no \
+             time zone gives under the source's settings",
+            listed(&tables(remote, RECOMPUTED)?),
+        ),
         (
             "these tables become InnoDB, and writes to them wait until they are copied",
             listed(&tables(remote, NOT_INNODB)?),

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use mysql::compare::TableName;
 use mysql::programs::Programs;
+use mywire::identifier;
 
 use super::checks::{self, USER_TABLES};
 use super::remote::{Address, Remote, Running};
@@ -19,6 +21,44 @@ const TRIGGERS: &str =
     "--all-databases --ignore-database=mysql --no-data --no-create-info --no-create-db";
 const ACCOUNT: &str = "sixfold_import";
 
+/// A client that runs SQL on the instance, without logging it.
+pub(super) struct Loader(Running);
+
+impl Loader {
+    /// It has an account until [`drop_account`].
+    pub fn start(programs: &Programs, dir: &Path) -> Result<Loader> {
+        let mut client = local_client(programs, "mariadb", dir)?;
+        client.args([
+            "--binary-mode",
+            "--comments",
+            "--max-allowed-packet=1G",
+            "--skip-print-query-on-error",
+        ]);
+        client.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
+        let mut running = Running::start(client)?;
+        let mut results = running.0.stdout.take().context("no pipe")?;
+        std::thread::spawn(move || std::io::copy(&mut results, &mut std::io::sink()));
+        Ok(Loader(running))
+    }
+
+    pub fn load(&mut self, line: &[u8]) -> Result<()> {
+        let written =
+            self.0.0.stdin.as_mut().context("no pipe")?.write_all(&[line, b"\n"].concat());
+        written.or_else(|error| self.finish().and(Err(error.into())))
+    }
+
+    pub fn finish(&mut self) -> Result<()> {
+        self.0.finish().context("cannot load the copy")
+    }
+}
+
+pub(super) fn drop_account(dir: &Path) -> Result<()> {
+    let drop =
+        format!("SET sql_log_bin = 0; FLUSH PRIVILEGES; DROP USER IF EXISTS {ACCOUNT}@localhost");
+    mysql::connect(dir)?.query(&drop)?;
+    Ok(())
+}
+
 /// Returns the source's GTID position at the snapshot.
 pub(super) fn copy(
     address: &Address,
@@ -29,35 +69,21 @@ pub(super) fn copy(
     let mut remote = Remote::connect(address, programs)?;
     check_time_zone(&mut remote, dir)?;
     let before = definitions(&mut remote)?;
-    let mut client = local_client(programs, "mariadb", dir)?;
-    client.args([
-        "--binary-mode",
-        "--comments",
-        "--max-allowed-packet=1G",
-        "--skip-print-query-on-error",
-    ]);
-    client.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
-    let (mut loader, mut bytes) = (Running::start(client)?, 0);
-    let mut results = loader.0.stdout.take().context("no pipe")?;
-    std::thread::spawn(move || std::io::copy(&mut results, &mut std::io::sink()));
+    let (mut loader, mut bytes) = (Loader::start(programs, dir)?, 0);
     let load: Load<'_> = &mut |line| {
-        if let Err(error) =
-            loader.0.stdin.as_mut().context("no pipe")?.write_all(&[line, b"\n"].concat())
-        {
-            return loader.finish().and(Err(error.into())).context("cannot load the copy");
-        }
         bytes += line.len() as u64;
-        report(bytes)
+        loader.load(line).and_then(|()| report(bytes))
     };
-    dump(address, programs, SYSTEM, load)?;
-    dump(address, programs, SCHEMA, load)?;
-    let position = rows::copy(&mut remote, Remote::connect(address, programs)?, load)?;
-    dump(address, programs, TRIGGERS, load)?;
+    let from = (address, programs);
+    dump(from, SYSTEM.split(' '), load)?;
+    dump(from, SCHEMA.split(' '), load)?;
+    let position = rows::copy_all(&mut remote, Remote::connect(address, programs)?, load)?;
+    dump(from, TRIGGERS.split(' '), load)?;
     ensure!(
         definitions(&mut remote)? == before,
         "definitions or accounts were changed during the copy; import again without DDL"
     );
-    loader.finish().context("cannot load the copy")?;
+    loader.finish()?;
     if checks::series(&remote.value("VERSION()")?) != checks::series(programs.series()) {
         let mut upgrade = local_client(programs, "mariadb-upgrade", dir)?;
         let output =
@@ -68,10 +94,26 @@ pub(super) fn copy(
             String::from_utf8_lossy(&output.stderr).trim()
         );
     }
-    mysql::connect(dir)?.query(&format!(
-        "SET sql_log_bin = 0; FLUSH PRIVILEGES; DROP USER IF EXISTS {ACCOUNT}@localhost"
-    ))?;
-    Ok(position)
+    drop_account(dir).map(|()| position)
+}
+
+/// Creates one table again. `fill` loads its rows, before it has its triggers.
+pub(super) fn table(
+    from: (&Address, &Programs),
+    source: &mut Remote,
+    (database, table): &TableName,
+    load: Load<'_>,
+    fill: impl FnOnce(&mut Remote, Load<'_>) -> Result<()>,
+) -> Result<()> {
+    let name = identifier(database);
+    let create = source.rows(&format!("SHOW CREATE DATABASE IF NOT EXISTS {name}"))?.concat().pop();
+    load(
+        format!("SET NAMES utf8mb4; {}; USE {name};", create.context("no such database")?)
+            .as_bytes(),
+    )?;
+    dump(from, ["--no-data", "--skip-triggers", "--", database, table], load)?;
+    fill(source, load)?;
+    dump(from, ["--no-data", "--no-create-info", "--", database, table], load)
 }
 
 /// Something that DDL on the source changes. Its counters for tables would include temporary ones.
@@ -106,11 +148,13 @@ fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> 
     Ok(command)
 }
 
-fn dump(address: &Address, programs: &Programs, options: &str, load: Load<'_>) -> Result<()> {
+fn dump<'a>(
+    (address, programs): (&Address, &Programs),
+    options: impl IntoIterator<Item = &'a str>,
+    load: Load<'_>,
+) -> Result<()> {
     let mut command = address.client(programs, "mariadb-dump")?;
-    command
-        .args(["--single-transaction", "--hex-blob", "--max-allowed-packet=1G"])
-        .args(options.split(' '));
+    command.args(["--single-transaction", "--hex-blob", "--max-allowed-packet=1G"]).args(options);
     let mut dump = Running::start(command)?;
     for line in BufReader::new(dump.0.stdout.take().context("no pipe")?).split(b'\n') {
         load(&adapted(line?))?;

@@ -1,41 +1,126 @@
 //! Imports a running MariaDB: a copy into an instance on a scratch volume, which then replicates from it.
 //!
-//! Reading order: `remote`, `checks`, `rows`, `dump`, here.
+//! Reading order: `remote`, `checks`, `rows`, `dump`, `replication`, `compare`, here.
 
 mod checks;
+mod compare;
 mod dump;
 mod remote;
+mod replication;
 mod rows;
 
-use std::path::Path;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use engine::migration::{ImportSource, Inspection};
+use compare::{Comparer, Report, Turn};
+use engine::migration::{Compared, ImportSource, Inspection};
 use mysql::programs::{Programs, of_series, preferred};
-use mywire::{Rows, quote};
+use mywire::quote;
 use registry::EngineVersion;
-use remote::{Address, Remote};
+use remote::{Address, Remote, check_idle};
+use replication::{Lasting, Status};
 
 /// A source that commits nothing for so long counts as idle.
 const IDLE_FOR: Duration = Duration::from_millis(500);
-const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
-const STOP_CLIENTS: &str = "stop its clients or SET GLOBAL read_only = 1 there, and cut over again";
+/// Between two rounds of the comparison: while tables are due, and otherwise.
+const REST: Duration = Duration::from_millis(200);
+const LONG_REST: Duration = Duration::from_secs(2);
+/// Tables that may have come to differ are compared again after this long, or by the cutover.
+const REVISIT_AFTER: Duration = Duration::from_secs(10);
+/// Generated columns depend on these.
+const MODES: [&str; 4] =
+    ["div_precision_increment", "default_week_format", "default_regex_flags", "lc_time_names"];
 
 pub(crate) struct Source {
     address: Address,
     programs: Programs,
+    following: RefCell<Following>,
+    cutover: RefCell<Option<Cutover>>,
+}
+
+/// What a command that compares keeps between rounds.
+#[derive(Default)]
+struct Following {
+    remote: Option<Remote>,
+    next_round: Option<Instant>,
+    last_work: Option<Instant>,
+    /// What there is to say instead of how far replication is.
+    state: Option<String>,
+    repaired: Vec<String>,
+}
+
+/// A cutover keeps the turn until its command ends.
+struct Cutover {
+    turn: Turn,
+    dir: PathBuf,
+    /// The source's position, and when it was first seen there.
+    position: String,
+    begun: Instant,
 }
 
 impl Source {
     pub fn new(url: &str) -> Result<Source> {
-        Ok(Source { address: Address::parse(url)?, programs: preferred()? })
+        let (following, cutover) = Default::default();
+        Ok(Source { address: Address::parse(url)?, programs: preferred()?, following, cutover })
     }
 
     fn connect(&self) -> Result<Remote> {
         Remote::connect(&self.address, &self.programs)
     }
+
+    fn comparer<'a>(
+        &'a self,
+        (dir, programs): (&'a Path, &'a Programs),
+        source: &'a mut Remote,
+        turn: &'a mut Turn,
+        report: Report<'a>,
+    ) -> Comparer<'a> {
+        Comparer { address: &self.address, programs, dir, source, turn, report }
+    }
+
+    /// Returns whether more is due.
+    fn round(&self, dir: &Path, following: &mut Following, report: Report<'_>) -> Result<bool> {
+        let Some(mut turn) = Turn::take(dir)? else { return Ok(false) };
+        let mut remote = following.remote.take().map_or_else(|| self.connect(), Ok)?;
+        let revisits = following.last_work.is_none_or(|at| at.elapsed() > REVISIT_AFTER);
+        self.comparer((dir, &programs_of(dir)?), &mut remote, &mut turn, report)
+            .follow(revisits)?;
+        (following.remote, following.state) = (Some(remote), turn.progress());
+        following.repaired = turn.repaired();
+        if revisits || turn.has_work() {
+            following.last_work = Some(Instant::now());
+        }
+        Ok(turn.has_work() || following.state.is_some())
+    }
+
+    /// The cutover that this command has begun, or a new one. Fails if the source is being written to.
+    fn take_cutover(
+        &self,
+        dir: &Path,
+        remote: &mut Remote,
+        wait: &dyn Fn() -> Result<()>,
+    ) -> Result<Cutover> {
+        if let Some(cutover) = self.cutover.take() {
+            return Ok(cutover);
+        }
+        let (position, begun) = (remote.value("@@gtid_binlog_pos")?, Instant::now());
+        loop {
+            check_idle(remote, &position)?;
+            match Turn::take(dir)? {
+                Some(turn) => return Ok(Cutover { turn, dir: dir.to_owned(), position, begun }),
+                None => wait()?,
+            }
+        }
+    }
+}
+
+/// Those of the instance's series.
+fn programs_of(dir: &Path) -> Result<Programs> {
+    let series = mysql::connect(dir)?.query("SELECT SUBSTRING_INDEX(VERSION(), '.', 2)")?;
+    of_series(series.value().unwrap_or_default())
 }
 
 impl ImportSource for Source {
@@ -47,10 +132,14 @@ impl ImportSource for Source {
         command.arg("--set=max_allowed_packet=1G");
         command.env("SIXFOLD_MYSQL_PASSWORD", mysql::random_password()?);
         command.env_remove("SIXFOLD_MYSQL_DATABASE").env_remove("MYSQL_PWD");
+        let mut remote = self.connect()?;
         command.arg(format!(
             "--set=lower_case_table_names={}",
-            self.connect()?.value("@@lower_case_table_names > 0")?
+            remote.value("@@lower_case_table_names > 0")?
         ));
+        for name in MODES {
+            command.arg(format!("--set={name}={}", remote.value(&format!("@@GLOBAL.{name}"))?));
+        }
         Ok(())
     }
 
@@ -86,35 +175,75 @@ impl ImportSource for Source {
     }
 
     fn progress(&self, dir: &Path) -> Result<String> {
-        let status = replication(dir)?;
-        Ok(
-            match (
-                status.get("Seconds_Behind_Master"),
-                status.get("Last_IO_Error").unwrap_or_default(),
-            ) {
-                (Some("0"), _) => "caught up; finish with --cutover".to_owned(),
-                (Some(seconds), _) => format!("{seconds} s behind"),
-                (None, "") => "connecting".to_owned(),
-                (None, error) => format!("not connected: {error}"),
+        let (mut status, following) = (Status::of(dir)?, self.following.borrow());
+        let compares = following.next_round.is_some();
+        if !compares {
+            Turn::take(dir)?;
+            status = Status::of(dir)?.without_difference()?;
+        }
+        let lag = status.get("Seconds_Behind_Master").parse::<u64>().ok();
+        Ok(match (status.get("Slave_IO_Running"), status.get("Last_IO_Error"), &following.state) {
+            ("Yes", _, Some(state)) if lag < Some(10) => state.clone(),
+            ("Yes", ..) if lag == Some(0) && compares => match &following.repaired[..] {
+                [] => "caught up and compared; finish with --cutover".to_owned(),
+                names => format!(
+                    "caught up and compared, after repairing {}; finish with --cutover",
+                    checks::listed(names)
+                ),
             },
-        )
+            ("Yes", ..) if lag == Some(0) => "caught up; finish with --cutover".to_owned(),
+            ("Yes", ..) => lag.map_or("held for a comparison".to_owned(), |seconds| {
+                format!("{seconds} s behind")
+            }),
+            (_, "", _) => "connecting".to_owned(),
+            (_, error, _) => format!("not connected: {error}"),
+        })
+    }
+
+    fn compare(&self, dir: &Path, report: &dyn Fn(&str) -> Result<()>) -> Result<()> {
+        let following = &mut *self.following.borrow_mut();
+        if following.next_round.is_some_and(|at| Instant::now() < at) {
+            return Ok(());
+        }
+        if following.next_round.is_none() {
+            following.state = Some("waiting to compare the copy with it".to_owned());
+        }
+        let has_work = match self.round(dir, following, report) {
+            Err(error) if error.is::<Lasting>() => return Err(error),
+            Err(error) => {
+                following.state = Some(format!("cannot compare yet: {error:#}"));
+                false
+            }
+            Ok(has_work) => has_work,
+        };
+        following.next_round = Some(Instant::now() + if has_work { REST } else { LONG_REST });
+        Ok(())
+    }
+
+    fn compare_finally(
+        &self,
+        dir: &Path,
+        is_full: bool,
+        report: &dyn Fn(&str) -> Result<()>,
+    ) -> Result<Option<Compared>> {
+        let mut remote = self.connect()?;
+        let mut cutover =
+            self.take_cutover(dir, &mut remote, &|| report("waiting for the running comparison"))?;
+        let compared = self
+            .comparer((dir, &programs_of(dir)?), &mut remote, &mut cutover.turn, report)
+            .finish(is_full)?;
+        self.cutover.replace(Some(cutover));
+        Ok(Some(compared))
     }
 
     fn settle(&self, dir: &Path, wait: &dyn Fn() -> Result<()>) -> Result<String> {
-        let (mut remote, mut local, begun) =
-            (self.connect()?, mysql::connect(dir)?, Instant::now());
-        let position = remote.value("@@gtid_binlog_pos")?;
+        let (mut remote, mut local) = (self.connect()?, mysql::connect(dir)?);
+        let cutover = self.take_cutover(dir, &mut remote, wait)?;
+        let position = cutover.position.clone();
         let reached = format!("SELECT MASTER_GTID_WAIT({}, 0)", quote(&position));
-        while local.query(&reached)?.value() != Some("0") || begun.elapsed() < IDLE_FOR {
+        while local.query(&reached)?.value() != Some("0") || cutover.begun.elapsed() < IDLE_FOR {
             check_idle(&mut remote, &position)?;
-            let status = replication(dir)?;
-            let is_connected =
-                status.get("Slave_IO_Running") == Some("Yes") || begun.elapsed() < CONNECTED_WITHIN;
-            ensure!(
-                is_connected,
-                "the copy is not connected: {}",
-                status.get("Last_IO_Error").unwrap_or_default()
-            );
+            Status::of(dir)?.without_difference()?.check_connected(cutover.begun)?;
             wait()?;
         }
         // Replication disables the events that it creates.
@@ -128,38 +257,19 @@ impl ImportSource for Source {
                 "SET sql_log_bin = 0; UPDATE mysql.event SET status = {status}, created = created WHERE db = {database} AND name = {name}"
             ))?;
         }
-        check_idle(&mut remote, &position).map(|()| position)
+        check_idle(&mut remote, &position)?;
+        cutover.turn.clear(dir).and_then(|()| dump::drop_account(dir))?;
+        self.cutover.replace(Some(cutover));
+        Ok(position)
     }
 
     fn check_still_at(&self, position: &str) -> Result<()> {
-        check_idle(&mut self.connect()?, position)
+        let outcome = self.connect().and_then(|mut remote| check_idle(&mut remote, position));
+        if let Some(Cutover { turn, dir, .. }) =
+            self.cutover.borrow().as_ref().filter(|_| outcome.is_err())
+        {
+            turn.save(dir).ok(); // everything is then compared again
+        }
+        outcome
     }
-}
-
-fn check_idle(remote: &mut Remote, position: &str) -> Result<()> {
-    let open = remote.value("COUNT(*) FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0")?;
-    ensure!(
-        open == "0" && remote.value("@@gtid_binlog_pos")? == position,
-        "the source is still being written to; {STOP_CLIENTS}"
-    );
-    ensure!(
-        remote.rows("XA RECOVER FORMAT = 'SQL'")?.is_empty(),
-        "the source has prepared XA transactions; finish those of XA RECOVER"
-    );
-    Ok(())
-}
-
-/// Fails if it has stopped.
-fn replication(dir: &Path) -> Result<Rows> {
-    let status = mysql::connect(dir)?.query("SHOW SLAVE STATUS")?;
-    for (thread, error) in
-        [("Slave_SQL_Running", "Last_SQL_Error"), ("Slave_IO_Running", "Last_IO_Error")]
-    {
-        ensure!(
-            status.get(thread).is_some_and(|running| running != "No"),
-            "replication from the source has stopped: {}; delete the import with --cancel, and begin again",
-            status.get(error).unwrap_or_default()
-        );
-    }
-    Ok(status)
 }

@@ -5,12 +5,15 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use mysql::compare::{Sql, TableName, fields, quoted};
 use mysql::programs::Programs;
 use mywire::quote;
 use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
 use url::Url;
 
 const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
+pub(super) const STILL_WRITTEN: &str = "the source is still being written to; stop its clients or SET GLOBAL read_only = 1 there, and cut over again";
 /// Follows each answer. A number looks the same in every character set.
 const END: &str = "-3900000000000000000000000000000000000039";
 
@@ -54,12 +57,8 @@ impl Address {
     /// It uses TLS if the server offers that.
     pub fn client(&self, programs: &Programs, tool: &str) -> Result<Command> {
         let mut command = programs.tool(tool)?;
-        command.args([
-            "--no-defaults",
-            "--protocol=tcp",
-            "--default-character-set=utf8mb4",
-            "--ssl",
-        ]);
+        command.args(["--no-defaults", "--protocol=tcp", "--ssl"]);
+        command.args((tool != "mariadb-binlog").then_some("--default-character-set=utf8mb4"));
         command.args([
             format!("--host={}", self.host),
             format!("--port={}", self.port),
@@ -127,10 +126,29 @@ impl Drop for Running {
     }
 }
 
+/// A place in the source's binary log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    pub file: String,
+    pub offset: u64,
+}
+
+impl PartialOrd for Place {
+    /// A file's number gets longer after 999999.
+    fn partial_cmp(&self, other: &Place) -> Option<std::cmp::Ordering> {
+        (self.file.len(), &self.file, self.offset).partial_cmp(&(
+            other.file.len(),
+            &other.file,
+            other.offset,
+        ))
+    }
+}
+
 /// A session on the source. It ends at its first error.
 pub(super) struct Remote {
     client: Running,
     output: BufReader<ChildStdout>,
+    is_answering: bool,
 }
 
 impl Remote {
@@ -151,11 +169,12 @@ impl Remote {
         ]);
         let mut client = Running::start(command)?;
         let output = BufReader::new(client.0.stdout.take().context("no pipe")?);
-        let mut remote = Remote { client, output };
+        let mut remote = Remote { client, output, is_answering: false };
         remote
             .rows(
                 "SET sql_mode = '', wait_timeout = 2000000, lock_wait_timeout = 60, autocommit = 1, \
-                 max_statement_time = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615",
+                 max_statement_time = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615, \
+                 net_write_timeout = 86400",
             )
             .with_context(|| {
                 format!("cannot connect to {}, port {}", address.host, address.port)
@@ -165,25 +184,40 @@ impl Remote {
 
     /// NULL is returned as that word.
     pub fn rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
+        self.send(sql)?;
+        self.receive()
+    }
+
+    /// The answer must be read next.
+    pub fn send(&mut self, sql: &str) -> Result<()> {
+        let input = self.client.0.stdin.as_mut().context("the session on the source has ended")?;
+        writeln!(input, "{sql};\nSELECT {END};").ok(); // its output then ends too
+        self.is_answering = true;
+        Ok(())
+    }
+
+    pub fn receive(&mut self) -> Result<Vec<Vec<String>>> {
         let mut rows = Vec::new();
-        self.for_each_line(sql, &mut |line| {
+        self.for_each_line(&mut |line| {
             rows.push(line.split('\t').map(unescape).collect());
             Ok(())
         })?;
         Ok(rows)
     }
 
+    /// Skips the rest of an answer, if there is one.
+    pub fn drain(&mut self) -> Result<()> {
+        if self.is_answering { self.for_each_line(&mut |_| Ok(())) } else { Ok(()) }
+    }
+
     /// A line has the values of a row, between tabs.
-    pub fn for_each_line(
-        &mut self,
-        sql: &str,
-        take: &mut dyn FnMut(&str) -> Result<()>,
-    ) -> Result<()> {
-        let input = self.client.0.stdin.as_mut().context("the session on the source has ended")?;
-        writeln!(input, "{sql};\nSELECT {END};").ok(); // its output then ends too
+    pub fn for_each_line(&mut self, take: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
         for line in (&mut self.output).lines() {
             match line? {
-                line if line == END => return Ok(()),
+                line if line == END => {
+                    self.is_answering = false;
+                    return Ok(());
+                }
                 line => take(&line)?,
             }
         }
@@ -198,6 +232,49 @@ impl Remote {
     pub fn value(&mut self, expression: &str) -> Result<String> {
         Ok(self.column(&format!("SELECT {expression}"))?.concat())
     }
+
+    /// The end of the binary log.
+    pub fn end(&mut self) -> Result<Place> {
+        let status =
+            self.rows("SHOW MASTER STATUS")?.pop().context("the source has no binary log")?;
+        let [file, offset] = fields(status.into_iter().take(2).collect())?;
+        Ok(Place { file, offset: offset.parse()? })
+    }
+
+    /// Begins a transaction with a snapshot, and returns its place.
+    pub fn snapshot(&mut self) -> Result<Place> {
+        let settings = mysql::compare::SETTINGS;
+        let begin =
+            "START TRANSACTION WITH CONSISTENT SNAPSHOT; SHOW STATUS LIKE 'binlog_snapshot_%'";
+        let [_, file, _, offset] =
+            fields(self.rows(&format!("COMMIT; {settings}; {begin}"))?.concat())?;
+        Ok(Place { file, offset: offset.parse()? })
+    }
+
+    /// Keeps writes out of these tables until `UNLOCK TABLES`, or the session's end.
+    pub fn lock(&mut self, names: &[TableName]) -> Result<()> {
+        if !names.is_empty() {
+            let names: Vec<_> = names.iter().map(quoted).collect();
+            self.rows(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", names.join(", ")))?;
+        }
+        Ok(())
+    }
+}
+
+impl Sql for Remote {
+    fn rows(&mut self, sql: &str) -> Result<Vec<Vec<String>>> {
+        Remote::rows(self, sql)
+    }
+}
+
+pub(super) fn check_idle(remote: &mut Remote, position: &str) -> Result<()> {
+    let open = remote.value("COUNT(*) FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0")?;
+    ensure!(open == "0" && remote.value("@@gtid_binlog_pos")? == position, STILL_WRITTEN);
+    ensure!(
+        remote.rows("XA RECOVER FORMAT = 'SQL'")?.is_empty(),
+        "the source has prepared XA transactions; finish those of XA RECOVER"
+    );
+    Ok(())
 }
 
 fn unescape(value: &str) -> String {

@@ -1,126 +1,180 @@
-//! Copies the rows of all tables as of one snapshot. `mariadb-dump` would round `FLOAT` to six digits, and would read
-//! tables of other engines outside its snapshot.
+//! Copies rows with their exact values. `mariadb-dump` would round `FLOAT` to six digits, give an invalid `ENUM` another
+//! index, compute generated columns in UTC, and read tables of other engines outside its snapshot.
 
 use anyhow::{Context as _, Result};
-use mywire::{identifier, quote};
+use mysql::compare::{Chunk, Column, END_OF_HISTORY, Origin, Table, quoted};
+use mywire::quote;
 
-use super::checks::{self, NOT_INNODB, USER_TABLES};
+use super::checks::{self, NOT_INNODB};
 use super::remote::Remote;
 
 const STATEMENT_BYTES: usize = 1 << 20;
-const BEFORE_LOADING: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', \
-    foreign_key_checks = 0, check_constraint_checks = 0, system_versioning_insert_history = 1;";
-/// The client then prints every string as the hexadecimal digits of its stored bytes.
-const BEFORE_READING: &str =
-    "SET time_zone = '+00:00', character_set_results = binary, net_write_timeout = 86400";
+pub(super) const BEFORE_LOADING: &str = "SET NAMES utf8mb4, time_zone = '+00:00', \
+    sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, check_constraint_checks = 0, \
+    system_versioning_insert_history = 1;";
+/// The source's offset from UTC in minutes, within the range that `time_zone` takes.
+const OFFSET: &str = "GREATEST(-779, LEAST(780, TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), \
+    CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @@GLOBAL.time_zone))))";
+/// Where rows wait whose generated columns depend on the time zone.
+const STAGE: &str = "mysql.sixfold_rows";
 
 /// Takes a line of SQL.
 pub(super) type Load<'a> = &'a mut dyn FnMut(&[u8]) -> Result<()>;
 
-/// A query on the source, and the beginning of the statements that store its rows.
-struct Transfer {
-    select: String,
-    insert: String,
-}
-
-/// Returns the snapshot's GTID position.
-pub(super) fn copy(remote: &mut Remote, mut reader: Remote, load: Load<'_>) -> Result<String> {
-    let (first, later) = (plan(remote, NOT_INNODB)?, plan(remote, "engine = 'InnoDB'")?);
-    let locked = checks::tables(remote, NOT_INNODB)?;
-    if !locked.is_empty() {
-        remote.rows(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", locked.join(", ")))?;
-    }
-    reader.rows("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
-    let place = reader.rows("SHOW STATUS LIKE 'binlog_snapshot_%'")?;
-    let place: Vec<_> =
-        place.iter().filter_map(|row| row.get(1)).map(|value| quote(value)).collect();
+/// Copies all tables as of one snapshot, and returns its GTID position.
+pub(super) fn copy_all(remote: &mut Remote, mut reader: Remote, load: Load<'_>) -> Result<String> {
+    let (first, later) =
+        (checks::names(remote, NOT_INNODB)?, checks::names(remote, "engine = 'InnoDB'")?);
+    remote.lock(&first)?;
+    let place = reader.snapshot()?;
     let position =
-        reader.value(&format!("CONVERT(BINLOG_GTID_POS({}) USING ascii)", place.join(", ")))?;
-    reader.rows(BEFORE_READING)?;
+        reader.value(&format!("BINLOG_GTID_POS({}, {})", quote(&place.file), place.offset))?;
     load(BEFORE_LOADING.as_bytes())?;
-    first.iter().try_for_each(|transfer| run(&mut reader, transfer, load))?;
-    remote.rows("UNLOCK TABLES")?;
-    later.iter().try_for_each(|transfer| run(&mut reader, transfer, load))?;
+    for names in [first, later] {
+        for name in names {
+            let table = Table::describe(&mut reader, &name)?;
+            let table =
+                table.with_context(|| format!("{} was dropped during the copy", quoted(&name)))?;
+            copy(&mut reader, &table, &Chunk::default(), load)?;
+        }
+        remote.rows("UNLOCK TABLES")?;
+    }
     Ok(position)
 }
 
-fn plan(remote: &mut Remote, condition: &str) -> Result<Vec<Transfer>> {
-    let mut transfers = Vec::new();
-    for table in remote.rows(&format!(
-        "SELECT table_schema, table_name, table_type {USER_TABLES} AND {condition}"
-    ))? {
-        let [database, table, kind] =
-            <[String; 3]>::try_from(table).ok().context("unexpected answer")?;
-        let described = remote.rows(&format!(
-            "SELECT column_name, data_type, IF(is_generated = 'NEVER', '', generation_expression) \
-             FROM information_schema.columns WHERE table_schema = {} AND table_name = {}",
-            quote(&database),
-            quote(&table)
-        ))?;
-        // Each column's name, and how it is read.
-        let (mut columns, mut period) = (Vec::new(), ["row_start", "row_end"].map(identifier));
-        for column in described {
-            let [name, kind, formula] =
-                <[String; 3]>::try_from(column).ok().context("unexpected answer")?;
-            let name = identifier(&name);
-            match (&*formula, &*kind) {
-                ("ROW START", _) => period[0] = name,
-                ("ROW END", _) => period[1] = name,
-                ("", "float") => columns.push((name.clone(), format!("CAST({name} AS DOUBLE)"))),
-                ("", "inet4" | "inet6" | "uuid") => {
-                    columns.push((name.clone(), format!("CAST({name} AS BINARY)")))
-                }
-                ("", _) => columns.push((name.clone(), name)),
-                _ => {}
-            }
-        }
-        let name = format!("{}.{}", identifier(&database), identifier(&table));
-        let transfer = |more: &[String], filter: &str| {
-            let all =
-                columns.iter().cloned().chain(more.iter().map(|name| (name.clone(), name.clone())));
-            let (names, values): (Vec<_>, Vec<_>) = all.unzip();
-            // The client prints NULL like an empty string.
-            let values: Vec<_> =
-                values.iter().map(|value| format!("{value} <=> NULL, {value}")).collect();
-            Transfer {
-                select: format!("SELECT {} FROM {name} {filter}", values.join(", ")),
-                insert: format!("INSERT INTO {name} ({}) VALUES ", names.join(", ")),
-            }
-        };
-        if kind == "SYSTEM VERSIONED" {
-            // Current rows end at the last time that the server knows, which depends on its series.
-            transfers.push(transfer(&period[..1], ""));
-            transfers.push(transfer(
-                &period,
-                &format!("FOR SYSTEM_TIME ALL WHERE {} < '2038-01-19'", period[1]),
-            ));
-        } else {
-            transfers.push(transfer(&[], ""));
-        }
-    }
-    Ok(transfers)
+/// The stored columns whose values depend on the time zone of the session that wrote them, with their expressions.
+fn zoned(table: &Table) -> Vec<(&Column, &str)> {
+    let reads_time = |formula: &str| {
+        let mut timestamps = table.columns.iter().filter(|column| column.kind == "timestamp");
+        formula.contains("unix") || timestamps.any(|column| formula.contains(&column.name))
+    };
+    let formulas = table.columns.iter().filter_map(|column| match &column.origin {
+        Origin::Stored(formula) => Some((column, formula.as_str())),
+        _ => None,
+    });
+    formulas.filter(|(_, formula)| reads_time(formula)).collect()
 }
 
-fn run(reader: &mut Remote, transfer: &Transfer, load: Load<'_>) -> Result<()> {
-    let mut rows = String::new();
-    let mut store = |rows: &mut String| match std::mem::take(rows).strip_suffix(',') {
-        Some(rows) => load(format!("{}{rows};", transfer.insert).as_bytes()),
-        None => Ok(()),
+fn list<'a>(columns: impl Iterator<Item = &'a &'a Column>) -> String {
+    columns.map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Copies a chunk from the reader's snapshot. [`BEFORE_LOADING`] has been loaded.
+pub(super) fn copy(
+    reader: &mut Remote,
+    table: &Table,
+    chunk: &Chunk,
+    load: Load<'_>,
+) -> Result<()> {
+    let (name, condition) = (quoted(&table.name), table.condition(chunk)?);
+    let with = |origins: &[Origin]| -> Vec<&Column> {
+        table.columns.iter().filter(|column| origins.contains(&column.origin)).collect()
     };
-    reader.for_each_line(&transfer.select, &mut |line| {
+    // Current rows end at the last time that the server knows, which depends on its series.
+    let current = with(&[Origin::Given, Origin::RowStart]);
+    let mut parts = vec![(current.clone(), format!("WHERE {condition}"), String::new())];
+    if let ([start], [end]) = (&with(&[Origin::RowStart])[..], &with(&[Origin::RowEnd])[..]) {
+        let (start, end) = (&start.name, &end.name);
+        let history = format!(
+            "FOR SYSTEM_TIME ALL WHERE {condition} AND {end} < {END_OF_HISTORY} AND {start}"
+        );
+        // A row that one statement has made and replaced has an empty period, which no INSERT takes. So each is made
+        // and deleted again at its time, while the table has no other current row.
+        let delete = format!(
+            "\nSET timestamp = (SELECT UNIX_TIMESTAMP({start}) FROM {name}); DELETE FROM {name}; SET timestamp = DEFAULT;"
+        );
+        parts.insert(0, (current, format!("{history} = {end}"), delete));
+        let all = with(&[Origin::Given, Origin::RowStart, Origin::RowEnd]);
+        parts.push((all, format!("{history} <> {end}"), String::new()));
+    }
+    let zoned = zoned(table);
+    for (given, filter, after_each) in parts {
+        let columns: Vec<_> =
+            given.iter().copied().chain(zoned.iter().map(|(column, _)| *column)).collect();
+        let (mut target, mut then) = (name.as_str(), String::new());
+        if !zoned.is_empty() {
+            let names = list(columns.iter());
+            load(
+                format!(
+                    "CREATE OR REPLACE TEMPORARY TABLE {STAGE} SELECT {names} FROM {name} LIMIT 0;"
+                )
+                .as_bytes(),
+            )?;
+            (target, then) = (STAGE, unstage(&name, &given, &zoned, &reader.value(OFFSET)?));
+        }
+        let insert = format!("INSERT INTO {target} ({}) VALUES ", list(columns.iter()));
+        let store = &mut |rows: &str| load(format!("{insert}{rows};{then}{after_each}").as_bytes());
+        let bytes = if after_each.is_empty() { STATEMENT_BYTES } else { 0 };
+        transfer(reader, &columns, (&format!("{name} {filter}"), bytes), store)?;
+    }
+    Ok(())
+}
+
+/// A statement that moves each row from the stage into its table, in a time zone in which its generated columns get the
+/// source's values. It tries the source's zone, UTC and then every quarter of an hour, and takes the first for the rest.
+fn unstage(table: &str, given: &[&Column], zoned: &[(&Column, &str)], offset: &str) -> String {
+    let equal: Vec<_> =
+        zoned.iter().map(|(column, formula)| format!("{} <=> ({formula})", column.name)).collect();
+    let (names, rows) =
+        (list(given.iter()), format!("{STAGE} WHERE sixfold_try = 106 OR {}", equal.join(" AND ")));
+    let block = format!(
+        "BEGIN NOT ATOMIC DECLARE sixfold_try, sixfold_zone INT DEFAULT 0; WHILE EXISTS (SELECT 1 FROM {STAGE}) DO \
+         SET sixfold_zone = IF(sixfold_try IN (0, 106), {offset}, IF(sixfold_try = 1, 0, (sixfold_try - 53) * 15)); \
+         SET time_zone = CONCAT(IF(sixfold_zone < 0, '-', '+'), ABS(sixfold_zone) DIV 60, ':', ABS(sixfold_zone) % 60); \
+         INSERT INTO {table} ({names}) SELECT {names} FROM {rows}; DELETE FROM {rows}; \
+         SET sixfold_try = sixfold_try + 1; END WHILE; SET time_zone = '+00:00'; END"
+    );
+    format!("\nEXECUTE IMMEDIATE {};", quote(&block))
+}
+
+fn is_index(column: &Column) -> bool {
+    matches!(&*column.kind, "enum" | "set")
+}
+
+/// The client prints NULL like an empty string, so each value follows a test for that.
+fn selected(column: &Column) -> String {
+    let name = &column.name;
+    let value = match &*column.kind {
+        "float" => format!("CAST({name} AS DOUBLE)"),
+        "inet4" | "inet6" | "uuid" => format!("CAST({name} AS BINARY)"),
+        _ if is_index(column) => format!("CAST({name} AS UNSIGNED)"),
+        _ => name.clone(),
+    };
+    format!("{value} <=> NULL, {value}")
+}
+
+/// Gives `store` lists of rows, each as soon as it has so many bytes.
+fn transfer(
+    reader: &mut Remote,
+    columns: &[&Column],
+    (source, bytes): (&str, usize),
+    store: &mut dyn FnMut(&str) -> Result<()>,
+) -> Result<()> {
+    let values: Vec<_> = columns.iter().map(|column| selected(column)).collect();
+    // The client then prints every string as the hexadecimal digits of its stored bytes.
+    let select = format!(
+        "SET character_set_results = binary; SELECT {} FROM {source}; SET character_set_results = utf8mb4",
+        values.join(", ")
+    );
+    let mut rows = String::new();
+    let mut flush =
+        |rows: &mut String| std::mem::take(rows).strip_suffix(',').map_or(Ok(()), &mut *store);
+    reader.send(&select)?;
+    reader.for_each_line(&mut |line| {
         let printed: Vec<_> = line.split('\t').collect();
-        let values: Vec<_> = printed.as_chunks().0.iter().map(literal).collect();
+        let values: Vec<_> = columns.iter().zip(printed.as_chunks().0).map(literal).collect();
         rows.extend(["(", &values.join(","), "),"]);
-        if rows.len() < STATEMENT_BYTES { Ok(()) } else { store(&mut rows) }
+        if rows.len() < bytes { Ok(()) } else { flush(&mut rows) }
     })?;
-    store(&mut rows)
+    flush(&mut rows)
 }
 
 /// What is not printed in hexadecimal is a number or a time.
-fn literal([is_null, printed]: &[&str; 2]) -> String {
+fn literal((column, [is_null, printed]): (&&Column, &[&str; 2])) -> String {
     match printed.strip_prefix("0x") {
         _ if *is_null == "1" => "NULL".to_owned(),
         Some(digits) => format!("X'{digits}'"),
+        None if is_index(column) => (*printed).to_owned(),
         None => quote(printed),
     }
 }

@@ -56,6 +56,10 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             };
             let cluster = connect(&target.of.list)?.cluster(&target.of.name)?.cluster;
             let parameters = clusters::checked_parameters(&cluster, &set, &Terminal)?;
+            let own = cluster.instances.iter().map(|instance| &instance.parameters);
+            for given in own.chain([&cluster.parameters, &parameters]) {
+                clusters::check_instances(&cluster.engine, given, cluster.instances.len() + 1)?;
+            }
             let others = cluster.instances;
             let class = class
                 .as_deref()

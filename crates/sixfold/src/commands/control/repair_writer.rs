@@ -13,7 +13,7 @@ pub(crate) struct RepairWriter;
 
 impl Caretaker for RepairWriter {
     fn tend(&self, volume: &VolumeInfo, desk: &dyn Desk) -> anyhow::Result<()> {
-        let name = volume.writer.as_deref().unwrap_or_default().parse()?;
+        let name = volume.writer.as_deref().unwrap_or(registry::CARETAKER).parse()?;
         let party = Party {
             cluster: volume.cluster,
             from: Speaker::Instance { name, volume: volume.id },

@@ -22,13 +22,15 @@ impl std::fmt::Debug for Source {
   sixfold import --from /var/lib/postgresql/15/main --volume shop --port 6000
   sixfold import --from postgres://admin@db1 --volume shop --check --control 10.0.0.1:7300
   sixfold import --from mysql://admin@db2 --volume wiki
+  sixfold import --from mysql://admin@db2 --volume wiki --cutover --compare-again
 
 Copies a whole PostgreSQL cluster physically into a new volume of the same major version. Run it on a host that has the
 PostgreSQL and the extensions that will serve the volume. An interrupted import resumes when it is run again.
 
 The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.
 
-A MariaDB server is dumped with its accounts, and followed through its binary log. Its password goes into MYSQL_PWD.")]
+A MariaDB server is dumped with its accounts, followed through its binary log, and compared with the copy.
+Its password goes into MYSQL_PWD.")]
 pub(crate) struct ImportArgs {
     /// A running server, as a postgres:// or mysql:// URL or a libpq connection string, or a stopped PostgreSQL's data directory.
     #[arg(long, value_name = "SOURCE", env = "SIXFOLD_IMPORT_FROM", hide_env_values = true,
@@ -46,6 +48,12 @@ pub(crate) struct ImportArgs {
     /// The source was shut down while the import followed it, and has not run since.
     #[arg(long, requires = "cutover")]
     pub source_stopped: bool,
+    /// For MariaDB: compare every table again while writes are stopped, which also finds changes that bypassed the binary log.
+    #[arg(long, requires = "cutover")]
+    pub compare_again: bool,
+    /// For MariaDB: do not compare the copy with the source.
+    #[arg(long, conflicts_with_all = ["compare_again", "check", "cancel"])]
+    pub no_compare: bool,
     /// Run the checks and change nothing.
     #[arg(long, group = "step")]
     pub check: bool,

@@ -3,12 +3,15 @@
 pub(crate) mod args;
 
 use admin::Terminal;
-use admin::migration::{Context, Destination, Imported, Outcome, Step, check_source, import};
+use admin::migration::{
+    Comparison, Context, Destination, Imported, Outcome, Proof, Step, check_source,
+    import_comparing,
+};
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
 use input::size;
 use local::Layout;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::output::print_either;
 use args::ImportArgs;
@@ -27,27 +30,67 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
     ];
     let step =
         steps.into_iter().find(|(is_given, _)| *is_given).map_or(Step::Copy, |given| given.1);
-    let (value, text) = match import(&context, source, destination, step, &Terminal)? {
-        Outcome::Imported(imported) => return serve(args, &context, &imported),
-        Outcome::Checked(bytes) => (
-            json!({ "checked": { "name": name, "bytes": bytes } }),
-            format!("the source ({}) can be imported into volume {name}", size::format(bytes)),
-        ),
-        Outcome::Cancelled => (
-            json!({ "cancelled": { "name": name } }),
-            format!("cancelled the import into volume {name}"),
-        ),
-        Outcome::TakenOver => (
-            json!({ "taken_over": { "name": name } }),
-            format!("another command has taken over the import into volume {name}"),
-        ),
+    let comparison = match (args.no_compare, args.compare_again) {
+        (true, _) => Comparison::Never,
+        (_, true) => Comparison::Again,
+        _ => Comparison::Following,
     };
+    let (value, text) =
+        match import_comparing(&context, source, destination, (step, comparison), &Terminal)? {
+            Outcome::Imported(imported) => return serve(args, &context, &imported),
+            Outcome::Checked(bytes) => (
+                json!({ "checked": { "name": name, "bytes": bytes } }),
+                format!("the source ({}) can be imported into volume {name}", size::format(bytes)),
+            ),
+            Outcome::Cancelled => (
+                json!({ "cancelled": { "name": name } }),
+                format!("cancelled the import into volume {name}"),
+            ),
+            Outcome::TakenOver => (
+                json!({ "taken_over": { "name": name } }),
+                format!("another command has taken over the import into volume {name}"),
+            ),
+        };
     print_either(args.to.json, &value, || text)
+}
+
+/// The JSON field `comparison`, and lines of text.
+fn describe(proof: &Proof) -> (Value, String) {
+    let found = match proof {
+        Proof::Physical => return (Value::Null, String::new()),
+        Proof::Skipped => {
+            let text = "The copy was NOT compared with the source, and may have other rows.\n";
+            return (json!({ "kind": "skipped" }), text.to_owned());
+        }
+        Proof::Compared(found) => found,
+    };
+    let (tables, stopped) = (found.tables, found.with_writes_stopped);
+    let (kind, mut text) = if stopped == tables {
+        (
+            "writes_stopped",
+            format!(
+                "All tables ({tables}) equal the source's, compared with its writes stopped.\n"
+            ),
+        )
+    } else {
+        let text = format!(
+            "All tables ({tables}) equal the source's, compared while the import followed it ({stopped} also with its writes \
+             stopped).\nA later change that bypassed its binary log would be missed; only --compare-again rules that out.\n"
+        );
+        ("while_following", text)
+    };
+    if !found.repaired.is_empty() {
+        text += &format!("These differed, and were repaired: {}\n", found.repaired.join(", "));
+    }
+    let value = json!({
+        "kind": kind, "tables": tables, "tables_with_writes_stopped": stopped, "repaired": found.repaired,
+    });
+    (value, text)
 }
 
 /// Waits for a server on the new volume where there is to be one, and says how to connect.
 fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::Result<()> {
-    let Imported { volume, previous, engine, lsn, .. } = imported;
+    let Imported { volume, previous, engine, lsn, proof, .. } = imported;
     let (server, version) = (engine.profile().server, &engine.version);
     let (name, cluster) = (&volume.name, &args.to.cluster);
     let layout =
@@ -67,7 +110,9 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
     let address = started.as_ref().ok().copied().flatten().map(|port| format!("127.0.0.1:{port}"));
     let url = address.and_then(|at| admin::settings::url(&context.control, volume, &at).ok());
 
-    let mut text = format!("imported {server} {version} into volume {name} at LSN {lsn}\n");
+    let (comparison, compared) = describe(proof);
+    let mut text =
+        format!("imported {server} {version} into volume {name} at LSN {lsn}\n{compared}");
     if let Some(previous) = previous {
         text += &format!(
             "Its previous content is kept as {}; `sixfold volume rewind {name} --undo` returns to it.\n",
@@ -93,6 +138,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         "lsn": lsn.to_string(),
         "previous": previous.as_ref().map(|old| json!({ "name": old.name, "id": old.id.to_string() })),
         "url": url,
+        "comparison": comparison,
     }});
     print_either(args.to.json, &value, || text)?;
     started

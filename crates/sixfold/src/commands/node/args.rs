@@ -47,7 +47,7 @@ pub(crate) struct NodeArgs {
     /// Simulated round-trip time between zones; a bare number is milliseconds.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::milliseconds)]
     pub az_latency: Duration,
-    /// Log to keep after it has been flushed to page files, for peers that need to catch up; eight times as much while one is doing so [default: 128MB].
+    /// Log to keep after it has been flushed to page files, for peers that need to catch up; eight times as much while one is away or behind [default: 128MB].
     #[arg(long, value_name = "SIZE", env = "SIXFOLD_LOG_RETAIN", value_parser = size::parse)]
     pub log_retain: Option<u64>,
     /// Budget for resident memory, at least 256MB; writers are throttled while unflushed log fills its share [default: 400MB].
@@ -124,6 +124,17 @@ Reads and writes continue. The command returns when the node is empty; interrupt
 An unresponsive node is replaced automatically after `sixfold control --replace-after`. If a replaced node
 comes back, it deletes the segments that have moved.")]
     Replace(ReplaceArgs),
+    /// Show how full and busy the nodes are and which segments move, or pause the balancer.
+    #[command(after_help = "Examples:
+  sixfold node balance                 the disks, the moves under way and those that come next
+  sixfold node balance --pause         begin no more moves; repairs and drains go on
+  sixfold node balance --resume
+  sixfold node balance --json | jq '.moving | length'
+
+The balancer moves segments within a zone: off a disk that is nearly full (full) or much fuller than the others (space),
+off a node that stays much busier (load), and onto new nodes (spread). It waits while any copy is being repaired.
+It is on in a new installation, and paused in one that was upgraded from 0.3.0 or earlier.")]
+    Balance(BalanceArgs),
 }
 
 #[derive(Debug, Args)]
@@ -142,6 +153,18 @@ pub(crate) struct DrainArgs {
     /// Cancel a drain or a replacement.
     #[arg(long)]
     pub cancel: bool,
+    #[command(flatten)]
+    pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BalanceArgs {
+    /// Begin no more moves. Those under way are finished.
+    #[arg(long, conflicts_with = "resume")]
+    pub pause: bool,
+    /// Begin moves again.
+    #[arg(long)]
+    pub resume: bool,
     #[command(flatten)]
     pub to: ListArgs,
 }

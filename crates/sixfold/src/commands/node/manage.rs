@@ -31,6 +31,7 @@ pub(crate) fn run(command: NodeCommand) -> anyhow::Result<()> {
         }
         NodeCommand::Drain(args) => move_away(&args.to, args.name, Duty::Draining),
         NodeCommand::Replace(args) => move_away(&args.to, args.name, Duty::Lost),
+        NodeCommand::Balance(args) => super::balance::run(&client(&args.to)?, &args),
     }
 }
 

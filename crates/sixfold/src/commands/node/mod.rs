@@ -1,6 +1,7 @@
 //! `sixfold node`: runs a storage node. Its subcommands are in [`manage`].
 
 pub(crate) mod args;
+mod balance;
 mod manage;
 
 use std::path::Path;

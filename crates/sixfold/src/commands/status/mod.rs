@@ -7,7 +7,8 @@ use admin::status::{self, Report};
 use anyhow::Context as _;
 use local::Layout;
 
-use crate::cli::{ClusterArgs, VolumeArgs};
+use self::args::StatusArgs;
+use crate::cli::ClusterArgs;
 use crate::output::print_result;
 
 /// The status of a volume.
@@ -29,19 +30,20 @@ fn region(control: &registry::Client, report: &Report) -> Option<String> {
 }
 
 /// Prints the status.
-pub(crate) fn run(args: &VolumeArgs) -> anyhow::Result<()> {
+pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<()> {
     let mut report = look(&args.cluster, &args.volume)?;
     let control = registry::Client::new(&args.cluster.control_address()?);
     let files = status::lazy_restore(&control, &report);
     report.volume.remote_objects = files.as_ref().map(|files| files.remote_objects);
     let id = report.volume.id.as_ref().and_then(|id| id.parse().ok());
     report.volume.activation = id.and_then(|id| admin::volumes::activation(&control, id));
+    page.select(&mut report.groups, |group| group.id)?;
     let text = if args.json {
         serde_json::to_string_pretty(&report).context("a report is plain values")?
     } else {
         let dependency = files.and_then(|files| files.dependency());
         let notes = dependency.into_iter().chain(region(&control, &report));
-        notes.fold(print::text(&report), |text, line| format!("{text}\n{line}"))
+        notes.fold(print::text(&report, page), |text, line| format!("{text}\n{line}"))
     };
     print_result(&text)
 }

@@ -1,15 +1,18 @@
 //! The status for people: short tables, aligned.
 
-use admin::status::{Instance, Report};
-use registry::InstanceFitness;
+use std::collections::BTreeMap;
 
+use admin::status::{GroupMember, Instance, Report};
+use registry::{InstanceFitness, NodeState};
+
+use crate::cli::groups::{GroupPage, LISTED_MAX};
 use crate::output::{row, table};
 
 /// A replica that is less behind has no hold to speak of.
 const HOLD_SHOWN_MS: u64 = 2_000;
 
 /// The report as text.
-pub(crate) fn text(report: &Report) -> String {
+pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
     let mut out = String::new();
     let volume = &report.volume;
     let number = |n: Option<u64>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
@@ -42,19 +45,78 @@ pub(crate) fn text(report: &Report) -> String {
         let errors = process.last_error.iter();
         out.extend(errors.map(|error| format!("last error of {}: {error}\n", process.name)));
     }
+    if page.lists(report.groups.len()) {
+        groups(&mut out, report);
+    } else {
+        summary(&mut out, report);
+    }
+    instances(&mut out, &report.instances);
+    out
+}
+
+/// A complete copy on a full disk takes no writes.
+fn copy_state<'a>(report: &'a Report) -> impl Fn(&'a GroupMember) -> &'a str {
+    let full = report
+        .processes
+        .iter()
+        .filter(|process| process.node_state == Some(NodeState::Full.as_str()));
+    let full: Vec<_> = full.map(|process| &process.name).collect();
+    move |member| match member.state.as_str() {
+        "healthy" if full.contains(&&member.node) => "full",
+        state => state,
+    }
+}
+
+fn groups(out: &mut String, report: &Report) {
+    let state = copy_state(report);
     let mut rows = vec![row(["group", "member", "SCL", "state"])];
     for group in &report.groups {
         rows.extend(group.members.iter().map(|m| {
-            row([&group.id.to_string(), &m.node, m.scl.as_deref().unwrap_or("-"), &m.state])
+            row([&group.id.to_string(), &m.node, m.scl.as_deref().unwrap_or("-"), state(m)])
         }));
         rows.extend(group.joining.iter().map(|m| {
-            let state = format!("joining, {}", m.state);
+            let state = format!("joining, {}", state(m));
             row([&group.id.to_string(), &m.node, m.scl.as_deref().unwrap_or("-"), &state])
         }));
     }
-    table(&mut out, &rows);
-    instances(&mut out, &report.instances);
-    out
+    table(out, &rows);
+}
+
+/// The copies by member, and how many groups have how many healthy ones.
+fn summary(out: &mut String, report: &Report) {
+    const STATES: [&str; 5] = ["healthy", "full", "hydrating", "missing", "down"];
+    let (all, state) = (&report.groups, copy_state(report));
+    let mut nodes: BTreeMap<&str, BTreeMap<&str, usize>> = BTreeMap::new();
+    let mut by_copies: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
+    for group in all {
+        let members = group.members.iter().map(|member| (member, state(member)));
+        for (member, state) in members.chain(group.joining.iter().map(|of| (of, "joining"))) {
+            *nodes.entry(&member.node).or_default().entry(state).or_default() += 1;
+        }
+        let healthy = group.members.iter().filter(|member| state(member) == STATES[0]).count();
+        by_copies.entry(healthy).or_default().push(group.id);
+    }
+    let columns = || STATES.into_iter().chain(["joining"]);
+    let mut rows = vec![["member"].into_iter().chain(columns()).map(str::to_owned).collect()];
+    rows.extend(nodes.iter().map(|(node, counts)| {
+        let count = |state| counts.get(state).unwrap_or(&0).to_string();
+        [(*node).to_owned()].into_iter().chain(columns().map(count)).collect()
+    }));
+    table(out, &rows);
+    for (copies, ids) in &by_copies {
+        out.push_str(&format!(
+            "{} of {} groups have {copies} healthy copies",
+            ids.len(),
+            all.len()
+        ));
+        if !quorum::is_fully_replicated(*copies) {
+            let first: Vec<String> = ids.iter().take(LISTED_MAX).map(u32::to_string).collect();
+            let more = if ids.len() > LISTED_MAX { ", ..." } else { "" };
+            out.push_str(&format!(": {}{more}", first.join(", ")));
+        }
+        out.push('\n');
+    }
+    out.push_str("--groups FIRST-LAST lists their copies\n");
 }
 
 /// A table of instances.
@@ -87,4 +149,34 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
 
 fn optional(number: Option<u32>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use admin::status::{Group, ProcessLine};
+
+    use super::*;
+
+    #[test]
+    fn a_copy_on_a_full_disk_does_not_count_as_healthy() {
+        let member = |node: &str| {
+            let mut member = GroupMember::default();
+            (member.node, member.state) = (node.to_owned(), "healthy".to_owned());
+            member
+        };
+        let (mut report, mut full, mut group) =
+            (Report::default(), ProcessLine::default(), Group::default());
+        (full.name, full.node_state) = ("b1".to_owned(), Some(NodeState::Full.as_str()));
+        group.members = ["a1", "a2", "b1", "b2", "c1", "c2"].map(member).into();
+        (report.processes, report.groups) = (vec![full], vec![group]);
+        let shown = |print: fn(&mut String, &Report)| {
+            let mut out = String::new();
+            print(&mut out, &report);
+            out.split_whitespace().collect::<Vec<_>>().join(" ")
+        };
+        assert!(shown(groups).contains("0 a2 - healthy 0 b1 - full"), "{}", shown(groups));
+        let summed = shown(summary);
+        assert!(summed.contains("a2 1 0 0 0 0 0 b1 0 1 0 0 0 0"), "{summed}");
+        assert!(summed.contains("1 of 1 groups have 5 healthy copies: 0"), "{summed}");
+    }
 }

@@ -26,7 +26,7 @@ pub(crate) fn run(args: &VolumeArgs) -> ExitCode {
 
 fn compare(args: &VolumeArgs) -> anyhow::Result<Outcome> {
     let control = Client::new(&args.cluster.control_address()?);
-    let volume = control.volumes()?.into_iter().find(|volume| volume.name == args.volume);
+    let volume = control.volume_named(&args.volume)?;
     let found = volume.map(|volume| control.volume_with_engine(volume.id)).transpose()?;
     // The default engine explains a volume that does not exist.
     let engine = admin::engines::of(&found.map(|found| found.engine).unwrap_or_default());

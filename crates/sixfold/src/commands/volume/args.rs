@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use input::size;
 
+use crate::cli::groups::GroupPage;
 use crate::cli::{ListArgs, group_size};
 
 #[derive(Debug, Subcommand)]
@@ -16,11 +17,12 @@ pub(crate) enum VolumeCommand {
     /// Show a volume's protection groups and its disk usage on each node.
     #[command(after_help = "Examples:
   sixfold volume show main
+  sixfold volume show main --groups 200-219
   sixfold volume show main --json | jq .volume.file_bytes
 
 `live` is the size of the database's pages, as reported by the writer. `files` and `log` are disk usage on the
 storage nodes, summed over all copies.")]
-    Show(NameArgs),
+    Show(ShowArgs),
     /// Create an empty volume; the first writer that opens it runs initdb.
     #[command(after_help = "Examples:
   sixfold volume create orders
@@ -83,6 +85,14 @@ pub(crate) struct NameArgs {
     pub name: String,
     #[command(flatten)]
     pub to: ListArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    #[command(flatten)]
+    pub of: NameArgs,
+    #[command(flatten)]
+    pub page: GroupPage,
 }
 
 #[derive(Debug, Args)]

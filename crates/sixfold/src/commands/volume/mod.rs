@@ -6,14 +6,16 @@ mod print;
 mod rewind;
 mod upgrade;
 
-use admin::Terminal;
 use admin::volumes::{self, Files};
+use admin::{Progress as _, Terminal};
+use input::size;
 use registry::{Client, CreateVolume};
 use serde_json::json;
 
 use crate::cli::ListArgs;
+use crate::cli::groups::GroupPage;
 use crate::output::print_either;
-use args::{CreateArgs, NameArgs, VolumeCommand};
+use args::{CreateArgs, NameArgs, ShowArgs, VolumeCommand};
 
 /// Runs a subcommand.
 pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
@@ -22,12 +24,14 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
             let all = volumes::list(&client(&args)?)?;
             print_either(args.json, &json!({ "volumes": all }), || print::list(&all))
         }
-        VolumeCommand::Show(args) => show(&client(&args.to)?, &args.to, &args.name),
+        VolumeCommand::Show(ShowArgs { of, page }) => {
+            show(&client(&of.to)?, &of.to, &of.name, &page)
+        }
         VolumeCommand::Create(CreateArgs { name, group_size, limit, to }) => {
             let (control, limit_bytes) = (client(&to)?, limit.and_then(|limit| limit.0));
             let request = CreateVolume { name, group_bytes: group_size, limit_bytes };
             volumes::create(&control, &request)?;
-            show(&control, &to, &request.name)
+            show(&control, &to, &request.name, &GroupPage::default())
         }
         VolumeCommand::Clone(args) => clone::run(&args),
         VolumeCommand::Activate(NameArgs { name, to }) => {
@@ -61,7 +65,7 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
             let volume = volumes::find(&control, &args.name)?;
             let (limit, skip) = (args.limit.0, args.skip_unreachable);
             admin::global::set_size_limit(&control, &volume, limit, skip, &Terminal)?;
-            show(&control, &args.to, &args.name)
+            show(&control, &args.to, &args.name, &GroupPage::default())
         }
         VolumeCommand::Rewind(args) => rewind::run(&args),
         VolumeCommand::Upgrade(args) => upgrade::run(&args),
@@ -72,7 +76,17 @@ fn client(args: &ListArgs) -> anyhow::Result<Client> {
     Ok(Client::new(&args.cluster.control_address()?))
 }
 
-fn show(control: &Client, args: &ListArgs, name: &str) -> anyhow::Result<()> {
-    let volume = volumes::show(control, name)?;
-    print_either(args.json, &json!({ "volume": volume }), || print::show(&volume))
+fn show(control: &Client, args: &ListArgs, name: &str, page: &GroupPage) -> anyhow::Result<()> {
+    let mut volume = volumes::show(control, name)?;
+    let most = types::size_limit(None, volume.group_bytes);
+    if volume.limit_bytes.is_some_and(|limit| limit > most) {
+        Terminal.warn(&format!(
+            "volume {name} cannot reach its limit: with its group size, it stops growing at {}",
+            size::format(most)
+        ));
+    }
+    let heading = print::heading(&volume);
+    page.select(&mut volume.groups, |group| group.id)?;
+    let text = || heading + &print::groups(&volume.groups, page);
+    print_either(args.json, &json!({ "volume": volume }), text)
 }

@@ -1,8 +1,11 @@
 //! Volumes as tables.
 
-use admin::volumes::{Files, Volume, notice};
+use std::collections::BTreeMap;
+
+use admin::volumes::{Files, Group, Volume, notice};
 use input::size;
 
+use crate::cli::groups::GroupPage;
 use crate::output::{row, table};
 
 /// Volumes, a line each.
@@ -28,8 +31,8 @@ pub(super) fn list(volumes: &[Volume]) -> String {
     out.trim_start().to_owned()
 }
 
-/// One volume in full.
-pub(super) fn show(volume: &Volume) -> String {
+/// One volume, without its groups.
+pub(super) fn heading(volume: &Volume) -> String {
     let mut out = list(std::slice::from_ref(volume));
     let line = format!(
         "\n{}, id {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
@@ -41,14 +44,39 @@ pub(super) fn show(volume: &Volume) -> String {
         size::format(volume.group_bytes),
     );
     out.push_str(&line);
+    out
+}
+
+/// What a volume's groups take on each node.
+pub(super) fn groups(groups: &[Group], page: &GroupPage) -> String {
+    let mut out = String::new();
+    if !page.lists(groups.len()) {
+        by_member(&mut out, groups);
+        return out + "--groups FIRST-LAST lists the groups";
+    }
     let mut rows = vec![row(["group", "member", "files", "log"])];
-    for group in &volume.groups {
+    for group in groups {
         rows.extend(group.members.iter().map(|m| {
             row([&group.id.to_string(), &m.node, &optional(m.file_bytes), &optional(m.log_bytes)])
         }));
     }
     table(&mut out, &rows);
     out
+}
+
+fn by_member(out: &mut String, groups: &[Group]) {
+    let mut nodes: BTreeMap<&str, (usize, Option<u64>, Option<u64>)> = BTreeMap::new();
+    for member in groups.iter().flat_map(|group| &group.members) {
+        let (segments, files, log) = nodes.entry(&member.node).or_default();
+        *segments += 1;
+        *files = member.file_bytes.map(|bytes| bytes + files.unwrap_or(0)).or(*files);
+        *log = member.log_bytes.map(|bytes| bytes + log.unwrap_or(0)).or(*log);
+    }
+    let mut rows = vec![row(["member", "segments", "files", "log"])];
+    rows.extend(nodes.into_iter().map(|(node, (segments, files, log))| {
+        row([node, &segments.to_string(), &optional(files), &optional(log)])
+    }));
+    table(out, &rows);
 }
 
 fn optional(bytes: Option<u64>) -> String {

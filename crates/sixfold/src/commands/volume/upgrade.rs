@@ -1,7 +1,9 @@
 //! `sixfold volume upgrade`: a later major version. JSON field names are a contract.
 
-use admin::Terminal;
+use std::sync::{Mutex, PoisonError};
+
 use admin::migration::{Upgrade, Upgraded, check_upgrade, upgrade};
+use admin::{Progress, Terminal};
 use clap::Args;
 use serde_json::json;
 
@@ -22,7 +24,8 @@ with pg_upgrade and copied back. Its instances restart on the new version, at th
 needs that version installed. Logical replication slots are carried over; their consumers must have caught up. The old
 volume is kept as NAME.before-N until you delete it.
 
-A MariaDB volume is not copied: it is cloned, and its first writer runs mariadb-upgrade.")]
+A MariaDB volume is not copied: it is cloned, and its first writer runs mariadb-upgrade. The rehearsal names the tables
+that this rebuilds, and the changed defaults under which statements fail.")]
 pub(crate) struct UpgradeArgs {
     /// Volume name.
     pub name: String,
@@ -43,18 +46,44 @@ pub(crate) struct UpgradeArgs {
     pub list: ListArgs,
 }
 
+/// The terminal, which also keeps the warnings for the JSON.
+#[derive(Default)]
+struct Warnings(Mutex<Vec<String>>);
+
+impl Warnings {
+    fn all(self) -> Vec<String> {
+        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Progress for Warnings {
+    fn say(&self, line: &str) {
+        Terminal.say(line);
+    }
+
+    fn warn(&self, warning: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(warning.to_owned());
+        Terminal.warn(warning);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        Terminal.is_cancelled()
+    }
+}
+
 pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let (name, to) = (&args.name, &args.major);
     let mut context = args.migration.context(&args.list.cluster, Some(&args.programs))?;
     context.drops_slots = args.drop_slots;
+    let warnings = Warnings::default();
     if args.check {
-        let to = check_upgrade(&context, name, to, &Terminal)?;
-        let value = json!({ "checked": { "name": name, "engine_version": to.version } });
+        let to = check_upgrade(&context, name, to, &warnings)?;
+        let value = json!({ "checked": { "name": name, "engine_version": to.version, "warnings": warnings.all() } });
         return print_either(args.list.json, &value, || {
             format!("volume {name} can be upgraded to {} {}", to.profile().server, to.version)
         });
     }
-    let Upgrade { volumes, from, to, pause, writer, .. } = upgrade(&context, name, to, &Terminal)?;
+    let Upgrade { volumes, from, to, pause, writer, .. } = upgrade(&context, name, to, &warnings)?;
     let Upgraded { volume, previous, advice, kept_slots, dropped_slots, .. } = volumes;
     let value = json!({ "upgraded": {
         "name": name,
@@ -63,6 +92,7 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
         "pause_ms": pause.as_millis() as u64,
         "kept_slots": kept_slots,
         "dropped_slots": dropped_slots,
+        "warnings": warnings.all(),
         "previous": { "name": previous.name, "id": previous.id.to_string(), "engine_version": from.version },
     }});
     if writer.is_err() && !args.list.json {

@@ -112,7 +112,7 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
             remedy,
         );
     };
-    let remedy = "unless that says what to do, check the bucket's credentials, quota and network; `sixfold backup status` shows what can be restored";
+    let remedy = "unless that says what to do, check the nodes that it names, and the bucket's credentials, quota and network; `sixfold backup status` shows what can be restored";
     let volumes = control.survey.status.volumes.iter();
     for volume in
         volumes.filter(|volume| volume.initialized && !registry::is_temporary(&volume.name))
@@ -133,7 +133,10 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
         if let Some(node) = node.filter(|node| control.survey.check_up(node.as_str()).is_err()) {
             findings.problem(
                 Level::Warning,
-                format!("the backup of volume {} is on node {node}, which is down", volume.name),
+                format!(
+                    "the backup of volume {} is on node {node}, which is down or full",
+                    volume.name
+                ),
                 "another node takes it over within a minute; run `sixfold doctor` again then",
             );
             continue;

@@ -45,7 +45,11 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
                 && peer.duty == Duty::Serving
                 && survey.check_up(peer.name.as_str()).is_ok()
         });
-        let replace = if peers.count() >= COPIES_PER_ZONE {
+        let replace = if info.is_some_and(|info| info.segments == 0)
+            && !survey.status.volumes.is_empty()
+        {
+            format!("it has no segments, and `sixfold node replace {name}` takes it out of service")
+        } else if peers.count() >= COPIES_PER_ZONE {
             format!("if its data is lost, run `sixfold node replace {name}`")
         } else {
             "if its data is lost, start it on an empty disk, and its peers rebuild it".to_owned()
@@ -54,7 +58,10 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
             NodeState::Failing => {
                 (Level::Failure, format!("correct the cause, which its log has in full; {replace}"))
             }
-            NodeState::Full => (Level::Failure, FREE_SPACE.to_owned()),
+            NodeState::Full => {
+                let balancer = "If its zone has a node with room, see that `sixfold node balance` is not paused";
+                (Level::Failure, format!("{FREE_SPACE}. {balancer}"))
+            }
             NodeState::Suspect => (Level::Warning, "check its disk, CPU and network".to_owned()),
             NodeState::Starting => {
                 (Level::Warning, "wait for it with `sixfold node wait`".to_owned())

@@ -1,0 +1,52 @@
+//! Compares what is not a table, once the source's writes have stopped.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use mysql::compare::{Sql, TableName, quoted};
+
+use crate::import::checks::{self, listed};
+
+/// The text of a view or a trigger depends on the series.
+const OBJECTS: [&str; 5] = [
+    "SELECT 'view', CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
+     WHERE table_type = 'VIEW' AND table_schema NOT IN ('sys', 'mysql')",
+    "SELECT 'trigger', CONCAT(trigger_schema, '.', trigger_name), event_object_table FROM information_schema.triggers \
+     WHERE trigger_schema <> 'sys'",
+    "SELECT LOWER(type), CONCAT(db, '.', name), MD5(body) FROM mysql.proc WHERE db NOT IN ('sys', 'mysql')",
+    "SELECT 'event', CONCAT(db, '.', name) FROM mysql.event",
+    "SELECT 'account', CONCAT(user, '@', host), MD5(IFNULL(JSON_VALUE(priv, '$.authentication_string'), '')) \
+     FROM mysql.global_priv WHERE user NOT IN ('mariadb.sys', 'sixfold', 'sixfold_replica', 'sixfold_import')",
+];
+
+/// Drops the copy's tables that the source does not have, and returns their names.
+pub(super) fn drop_surplus(
+    local: &mut dyn Sql,
+    wanted: &BTreeSet<&TableName>,
+) -> Result<Vec<String>> {
+    let all = checks::names(local, "TRUE")?;
+    let surplus: Vec<_> = all.iter().filter(|name| !wanted.contains(name)).map(quoted).collect();
+    if !surplus.is_empty() {
+        local.rows(&format!(
+            "SET sql_log_bin = 0, foreign_key_checks = 0; DROP TABLE {}",
+            surplus.join(", ")
+        ))?;
+    }
+    Ok(surplus)
+}
+
+pub(super) fn compare(source: &mut dyn Sql, local: &mut dyn Sql) -> Result<()> {
+    let mut different = BTreeSet::new();
+    for sql in OBJECTS {
+        let [theirs, ours] = [source.rows(sql)?, local.rows(sql)?].map(BTreeSet::from_iter);
+        different.extend(
+            theirs.symmetric_difference(&ours).map(|row| row[..row.len().min(2)].join(" ")),
+        );
+    }
+    ensure!(
+        different.is_empty(),
+        "the copy differs from the source in {}; create or drop each again on the source, with sql_log_bin on, and cut over again",
+        listed(&Vec::from_iter(different))
+    );
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The copy's replication from the source: how far it is, and holding it at a place of the source's binary log.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use mysql::compare::Sql as _;
+use mywire::{Rows, quote};
+
+use super::remote::Place;
+
+const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
+/// A row is missing, is there already, or breaks a foreign key. Each shows that a table differs.
+const ROW_ERRORS: [&str; 4] = ["1032", "1062", "1451", "1452"];
+
+/// Marks an error that another try would repeat.
+#[derive(Debug)]
+pub(super) struct Lasting(pub String);
+
+impl std::fmt::Display for Lasting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub(super) struct Status(Rows);
+
+impl Status {
+    /// Fails if it has stopped for good.
+    pub fn of(dir: &Path) -> Result<Status> {
+        let status = Status(mysql::connect(dir)?.query("SHOW SLAVE STATUS")?);
+        if matches!(status.get("Slave_IO_Running"), "No" | "") {
+            return Err(status.failure("Last_IO_Error"));
+        }
+        if status.get("Last_SQL_Errno") != "0" && status.row_error().is_none() {
+            return Err(status.failure("Last_SQL_Error"));
+        }
+        Ok(status)
+    }
+
+    /// The same for an import that repairs nothing.
+    pub fn without_difference(self) -> Result<Status> {
+        if self.row_error().is_some() { Err(self.failure("Last_SQL_Error")) } else { Ok(self) }
+    }
+
+    fn failure(&self, column: &str) -> anyhow::Error {
+        let advice = if self.row_error().is_some() {
+            "the copy differs, which an import without --no-compare repairs"
+        } else {
+            "delete the import with --cancel, and begin again"
+        };
+        anyhow!(Lasting(format!(
+            "replication from the source has stopped: {}; {advice}",
+            self.get(column)
+        )))
+    }
+
+    /// Empty for NULL.
+    pub fn get(&self, column: &str) -> &str {
+        self.0.get(column).unwrap_or_default()
+    }
+
+    /// The message, if it has stopped at a row that does not fit.
+    pub fn row_error(&self) -> Option<&str> {
+        ROW_ERRORS.contains(&self.get("Last_SQL_Errno")).then(|| self.get("Last_SQL_Error"))
+    }
+
+    /// Fails if it has no connection after a wait that began then.
+    pub fn check_connected(&self, begun: Instant) -> Result<()> {
+        let is_connected =
+            self.get("Slave_IO_Running") == "Yes" || begun.elapsed() < CONNECTED_WITHIN;
+        ensure!(is_connected, "the copy is not connected: {}", self.get("Last_IO_Error"));
+        Ok(())
+    }
+
+    pub fn is_replaying(&self) -> bool {
+        self.get("Slave_SQL_Running") == "Yes"
+    }
+
+    pub fn applied(&self) -> Place {
+        let offset = self.get("Exec_Master_Log_Pos").parse().unwrap_or_default();
+        Place { file: self.get("Relay_Master_Log_File").to_owned(), offset }
+    }
+}
+
+/// The log goes on arriving.
+pub(super) fn pause(dir: &Path) -> Result<()> {
+    mysql::connect(dir)?.rows("STOP SLAVE SQL_THREAD").map(drop).context("cannot pause replication")
+}
+
+/// How a row that does not fit is treated.
+#[derive(Clone, Copy)]
+pub(super) enum Rigor {
+    Stop,
+    Skip,
+}
+
+/// Goes on for good, or up to a place.
+pub(super) fn resume(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<()> {
+    let mode = if matches!(rigor, Rigor::Stop) { "STRICT" } else { "IDEMPOTENT" };
+    let until = until.map(|Place { file, offset }| {
+        format!("UNTIL master_log_file = {}, master_log_pos = {offset}", quote(file))
+    });
+    let start = format!(
+        "SET GLOBAL slave_exec_mode = {mode}; START SLAVE SQL_THREAD {}",
+        until.unwrap_or_default()
+    );
+    mysql::connect(dir)?.rows(&start).map(drop).context("cannot resume replication")
+}
+
+/// Undoes what a comparison has left, also one that was killed. It does not go past an error.
+pub(super) fn keep_going(dir: &Path) -> Result<()> {
+    let status = Status::of(dir)?;
+    if status.row_error().is_none()
+        && (!status.is_replaying() || status.get("Until_Condition") != "None")
+    {
+        pause(dir).and_then(|()| resume(dir, Rigor::Stop, None))?;
+    }
+    Ok(())
+}
