@@ -117,6 +117,7 @@ fn a_missing_log_object_is_reported(cluster: &Cluster, bucket: &Path, volume: &s
     std::fs::write(folder.join(name), "")?;
     let cause = "which is missing although later ones exist";
     refused(cluster, &format!("backup verify --volume {volume} --storage-only"), cause)?;
+    refused(cluster, &format!("restore --volume {volume} --name late --to-lsn FF/0"), cause)?;
     let restored = run(cluster, &format!("restore --volume {volume} --name short"))?;
     let warning = restored["restored"]["warning"].as_str();
     assert!(warning.is_some_and(|warning| warning.contains(cause)), "{restored:#}");

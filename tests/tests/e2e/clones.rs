@@ -210,6 +210,8 @@ fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost()
         cluster.kill(node, "KILL")?;
     }
     lazy.batch_execute("insert into meanwhile values (2)")?;
+    let findings = String::from_utf8(cluster.try_sixfold(&["doctor"])?.stdout)?;
+    assert!(findings.contains("cannot download its pages from the backup"), "{findings}");
     cluster.wipe("a1")?;
     for node in ["a1", "a2"] {
         cluster.start(node)?;

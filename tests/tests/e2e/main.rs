@@ -23,6 +23,7 @@ mod encryption;
 mod etcd_faults;
 mod failover;
 mod fencing;
+mod fleet;
 mod forwarding;
 mod free_space;
 mod functions;

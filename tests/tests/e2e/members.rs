@@ -158,6 +158,9 @@ fn a_node_is_drained_and_another_given_up_when_the_lost_one_is_back() -> Result<
         replacing.join().map_err(|_| anyhow::anyhow!("the command's thread panicked"))?
     })?;
     ensure!(!replacing.status.success(), "replace says that somebody changed its mind");
+    // Out of service and without segments, it need not answer.
+    cluster.kill("c2", "KILL")?;
+    cluster.sixfold(&["segment", "verify"])?;
     ensure!(ledger.errors() == 0, "{} errors", ledger.errors());
     let promises = ledger.stop();
     promises.verify(&mut cluster.connect()?)?;

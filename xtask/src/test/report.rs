@@ -15,6 +15,8 @@ const MISSING_PROGRAM: &str = "skipped: ";
 /// How it says that it may not mount, trace or create network namespaces.
 const MISSING_PRIVILEGE: &str = "skipped (no privilege): ";
 const SLOWEST_SHOWN: usize = 5;
+const CAUSE_LINES: usize = 12;
+const CAUSE_WIDTH: usize = 300;
 
 /// Prints a job that has ended; what its tests printed only if it failed.
 pub(super) fn job(outcome: &Outcome) {
@@ -70,7 +72,8 @@ pub(super) fn summary(outcomes: &[Outcome], time: Duration, times_file: &Path) -
 /// What makes the run fail. With `strict`, so does every skipped test.
 pub(super) fn complaints(outcome: &Outcome, strict: bool) -> Vec<String> {
     let failed = outcome.tests.iter().filter(|test| test.verdict == Verdict::Failed);
-    let mut complaints: Vec<_> = failed.map(|test| format!("failed: {}", test.name)).collect();
+    let mut complaints: Vec<_> =
+        failed.map(|test| format!("failed: {}{}", test.name, cause(outcome, &test.name))).collect();
     if let Some(failure) = &outcome.failure
         && complaints.is_empty()
     {
@@ -81,6 +84,22 @@ pub(super) fn complaints(outcome: &Outcome, strict: bool) -> Vec<String> {
         complaints.extend(skips.map(|(test, reason)| format!("skipped: {test}: {reason}")));
     }
     complaints
+}
+
+/// The start of a failed test's panic or error, indented. In the full output it follows pages of logs, which a
+/// shortened CI log may show instead.
+fn cause(outcome: &Outcome, test: &str) -> String {
+    let name = test.split_once("::").map_or(test, |(_binary, name)| name);
+    let heading = format!("---- {name} stdout ----");
+    let printed = outcome.stdout.lines().skip_while(|line| *line != heading).skip(1);
+    printed
+        .take_while(|line| !line.starts_with("---- ") && *line != "failures:")
+        .skip_while(|line| !line.starts_with("Error: ") && !line.contains(" panicked at "))
+        .take_while(|line| !line.eq_ignore_ascii_case("stack backtrace:"))
+        .filter(|line| !line.is_empty())
+        .take(CAUSE_LINES)
+        .flat_map(|line| "\n    ".chars().chain(line.chars().take(CAUSE_WIDTH)))
+        .collect()
 }
 
 /// The skipped tests and their reasons. libtest puts a heading above what each test has printed.
@@ -117,6 +136,18 @@ mod tests {
         assert_eq!(
             complaints(&outcome, true),
             ["skipped: it::a::one: no etcd", "skipped: it::a::two: needs root; mount"]
+        );
+    }
+
+    #[test]
+    fn the_cause_of_a_failure_is_found_among_logs() {
+        let stdout = "---- a::one stdout ----\nINFO ready\nError: no row\n\nStack backtrace:\n 0: f\n\
+                      ---- a::two stdout ----\nthread 'a::two' panicked at a.rs:1:\nonly 9\n\nfailures:\n";
+        let outcome = Outcome { stdout: stdout.into(), ..Outcome::default() };
+        assert_eq!(cause(&outcome, "it::a::one"), "\n    Error: no row");
+        assert_eq!(
+            cause(&outcome, "it::a::two"),
+            "\n    thread 'a::two' panicked at a.rs:1:\n    only 9"
         );
     }
 

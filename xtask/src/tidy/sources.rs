@@ -43,6 +43,10 @@ const WALL_CLOCK: &[(&str, &str)] = &[
         "crates/postgres/compute/src/bootstrap/epoch_start.rs",
         "the time that PostgreSQL shows of a checkpoint",
     ),
+    (
+        "crates/instance/daemon/src/replica/heartbeat.rs",
+        "the time in the event of a replica that differed",
+    ),
     ("crates/common/tls/src/certificate.rs", "the validity of certificates, and the audit log"),
     (
         "crates/cluster/installation/src/host_service/renewal.rs",

@@ -357,6 +357,28 @@ fn replicas_of_mariadb_11_equal_the_writer() -> Result<()> {
 
 /// Both change how the server calls the preload library's hooks.
 #[test]
+fn a_replica_of_mariadb_11_has_the_writers_rows_after_random_statements() -> Result<()> {
+    super::differential::check("11.8")
+}
+
+#[test]
+fn imports_into_mariadb_11_have_the_sources_rows() -> Result<()> {
+    [("10.11", "11.8"), ("11.8", "11.8")]
+        .into_iter()
+        .try_for_each(|series| super::imports::check(series, 50))
+}
+
+#[test]
+fn mariadb_11_runs_without_a_binary_log() -> Result<()> {
+    super::no_binlog::check("11.8")
+}
+
+#[test]
+fn a_reader_of_mariadb_11_never_stays_on_old_rows() -> Result<()> {
+    super::readers::check("11.8")
+}
+
+#[test]
 fn replicas_work_with_the_performance_schema_and_a_thread_pool() -> Result<()> {
     let options = [
         "--set=performance_schema=ON",

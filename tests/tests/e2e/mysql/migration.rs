@@ -120,7 +120,11 @@ fn a_server_is_imported_upgraded_and_exported() -> Result<()> {
     let rows = "CHECKSUM TABLE bank.transfers, bank.accounts, d.packed";
     let before = connect(cluster.writer_port())?.query(rows)?;
     expect_refusal(&cluster, &["volume", "upgrade", "main", "--to", "18"], "10.11 or 11.8")?;
-    cluster.sixfold(&["volume", "upgrade", "main", "--to", "11.8"])?;
+    let upgraded = cluster.sixfold(&["volume", "upgrade", "main", "--to", "11.8", "--json"])?;
+    for warning in ["innodb_snapshot_isolation", "error 1020", "table `d`.`history` ("] {
+        ensure!(upgraded.contains(warning), "{upgraded}");
+    }
+    ensure!(upgraded.matches("is rebuilt").count() == 1, "{upgraded}");
     wait_for_series(&cluster, "11.8")?;
     let mut root = connect(cluster.writer_port())?;
     ensure!(root.query(rows)? == before);

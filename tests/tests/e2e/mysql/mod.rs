@@ -1,11 +1,16 @@
 //! The MySQL edition: stock MariaDB on a volume.
 
+mod differential;
 mod full;
 pub(crate) mod harness;
+mod imports;
 mod migration;
 mod mixed;
+mod no_binlog;
+mod readers;
 mod replicas;
 pub(crate) mod tools;
+mod workload;
 mod writer;
 
 use std::io::{Read as _, Write as _};

@@ -146,8 +146,18 @@ fn check_comparison(cluster: &Cluster, replica: u16) -> Result<()> {
 }
 
 pub(super) fn check(options: &[&str]) -> Result<()> {
-    let Some(cluster) =
-        up(&[&["--replicas=1", "--set=replicate_ignore_db=a"], options].concat(), &[])?
+    let Some(cluster) = up(
+        &[
+            &[
+                "--replicas=1",
+                "--set=replicate_ignore_db=a",
+                "--set=sixfold.replica_compare_interval=0",
+            ],
+            options,
+        ]
+        .concat(),
+        &[],
+    )?
     else {
         return Ok(());
     };

@@ -62,6 +62,11 @@ pub struct Stock {
 impl Stock {
     /// A new 10.11.
     pub fn create(data: &Path) -> Result<Stock> {
+        Stock::create_with(Path::new("/usr/sbin/mariadbd"), data)
+    }
+
+    pub fn create_with(server: &Path, data: &Path) -> Result<Stock> {
+        let base = server.ancestors().nth(2).context("a prefix")?;
         let options = [
             "--no-defaults",
             "--skip-test-db",
@@ -69,11 +74,12 @@ impl Stock {
             "--debug-no-sync",
         ];
         output(
-            Command::new("mariadb-install-db")
+            Command::new(base.join("bin/mariadb-install-db"))
                 .args(options)
+                .arg(format!("--basedir={}", base.display()))
                 .arg(format!("--datadir={}", data.display())),
         )?;
-        Stock::start(Path::new("/usr/sbin/mariadbd"), data)
+        Stock::start(server, data)
     }
 
     pub fn start(server: &Path, data: &Path) -> Result<Stock> {

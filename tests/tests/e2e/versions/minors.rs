@@ -183,7 +183,9 @@ fn an_older_pg_upgrade_is_named_as_the_cause(cluster: &Cluster) -> Result<()> {
         "is too old for this database: its tables have the column option pg_attver",
     );
     ensure!(said.contains("postgresql-client-18") && said.contains("to 18.7 or later"), "{said}");
-    ensure!(said.lines().count() < 10 && !said.contains("stopping writes"), "{said}");
+    // The lines before the error show progress, and their number depends on the machine's speed.
+    let error = said.lines().skip_while(|line| !line.starts_with("sixfold: "));
+    ensure!(error.count() == 2 && !said.contains("stopping writes"), "{said}");
     run(&mut cluster.connect()?, "insert into orders values (2)")
 }
 

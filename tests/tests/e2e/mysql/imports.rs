@@ -1,0 +1,207 @@
+//! After a cutover that succeeds, every table has the source's rows.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary, wait_for_exit};
+use tests::{Cluster, rounds};
+
+use super::harness::{connect, eventually, up, value};
+use super::tools::{Stock, server};
+use super::workload::{Workload, ensure_equal, read_all, seeds};
+
+/// A cutover compares tables that are not due for a moment, which in these small databases would be all of them.
+const NO_SPARE_TIME: (&str, &str) = ("SIXFOLD_TEST_NO_SPARE_TIME", "1");
+const SEEDS_PER_IMPORT: usize = 10;
+const BEFORE: &str = "CREATE DATABASE known; USE known; SET sql_mode = '', time_zone = '+09:00';
+    CREATE TABLE days (id INT PRIMARY KEY, at TIMESTAMP NOT NULL, day DATE AS (DATE(at)) STORED, hour INT AS (HOUR(at)) STORED);
+    INSERT INTO days (id, at) VALUES (1, '2026-03-02 01:00:00');
+    SET time_zone = '-03:30'; INSERT INTO days (id, at) VALUES (2, '2026-03-02 23:10:00');
+    CREATE TABLE instants (id INT PRIMARY KEY, n INT) WITH SYSTEM VERSIONING; REPLACE INTO instants VALUES (1, 1), (1, 2), (1, 3);
+    CREATE TABLE enums (id INT PRIMARY KEY, e ENUM('a', '', 'b')); INSERT INTO enums VALUES (1, 'unknown'), (2, '');
+    CREATE TABLE large (a VARCHAR(9), b BIGINT UNSIGNED, n INT, PRIMARY KEY (a, b));
+    INSERT INTO large SELECT ELT(seq % 3 + 1, 'é', 'E', 'z'), 18446744073709551615 - seq, 0 FROM seq_1_to_41000;
+    CREATE TABLE tokens (id INT PRIMARY KEY); INSERT INTO tokens VALUES (1), (2); CREATE TABLE unlogged LIKE tokens;
+    INSERT INTO unlogged VALUES (1), (2); CREATE TABLE keyless ENGINE = MyISAM SELECT id FROM tokens;
+    CREATE TRIGGER noted BEFORE INSERT ON tokens FOR EACH ROW SET NEW.id = NEW.id + 100;
+    CREATE TABLE minimal (id INT PRIMARY KEY, a INT, b INT DEFAULT 0); INSERT INTO minimal VALUES (1, 1, 1)";
+/// Each of these is in the log, and replays differently. The update stops replication.
+const LOGGED: &str = "USE known; ALTER TABLE tokens ADD token CHAR(36) NOT NULL DEFAULT UUID();
+    ALTER TABLE keyless ADD token CHAR(36) DEFAULT UUID(); UPDATE keyless SET id = 3 WHERE id = 2;
+    SET binlog_row_image = MINIMAL; REPLACE INTO minimal (id, a) VALUES (1, 2)";
+const UNLOGGED: &str = "USE known; SET sql_log_bin = 0; DELETE FROM unlogged WHERE id = 1; DROP TABLE enums;
+    UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1; CREATE TABLE hidden SELECT 1 AS n; CREATE VIEW unseen AS SELECT 1";
+
+struct Import<'a> {
+    cluster: &'a Cluster,
+    source: u16,
+    log: PathBuf,
+    follower: Option<Child>,
+}
+
+impl Import<'_> {
+    fn command(&self, flags: &[&str]) -> Command {
+        let mut command = Command::new(sixfold_binary());
+        command.args([
+            "import",
+            "--replace",
+            "--from",
+            &format!("mysql://root@127.0.0.1:{}", self.source),
+        ]);
+        command.args(flags).arg("--dir").arg(self.cluster.data_dir()).envs([NO_SPARE_TIME]);
+        command
+    }
+
+    fn follow(&mut self) -> Result<()> {
+        self.follower =
+            Some(self.command(&[]).stdout(Stdio::null()).stderr(File::create(&self.log)?).spawn()?);
+        self.wait_for("following the source")
+    }
+
+    fn wait_for(&mut self, words: &str) -> Result<()> {
+        let said = eventually(|| {
+            let said = std::fs::read_to_string(&self.log)?;
+            let has_ended = self.follower.as_mut().context("no follower")?.try_wait()?.is_some();
+            ensure!(has_ended || said.contains(words), "{said}");
+            Ok(said)
+        })?;
+        ensure!(said.contains(words), "{said}");
+        Ok(())
+    }
+
+    /// Returns the field `comparison`, or the error.
+    fn cut_over(&mut self, flags: &[&str]) -> Result<Value> {
+        let output = self.command(&[&["--cutover", "--json"], flags].concat()).output()?;
+        let follower = std::fs::read_to_string(&self.log).unwrap_or_default();
+        ensure!(
+            output.status.success(),
+            "{}\nThe follower:\n{follower}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        if let Some(follower) = &mut self.follower {
+            ensure!(
+                wait_for_exit(follower, PATIENCE)?.success(),
+                "{}",
+                std::fs::read_to_string(&self.log)?
+            );
+        }
+        self.follower = None;
+        Ok(serde_json::from_slice::<Value>(&output.stdout)?["imported"]["comparison"].take())
+    }
+
+    fn ensure_equal(&self) -> Result<()> {
+        let read = |port| read_all(&mut connect(port)?, "RLIKE '^(known|f[0-9]+)$'");
+        ensure_equal(&read(self.cluster.writer_port())?, &read(self.source)?)
+    }
+}
+
+impl Drop for Import<'_> {
+    fn drop(&mut self) {
+        if let Some(follower) = &mut self.follower {
+            follower.kill().and_then(|()| follower.wait()).ok();
+        }
+    }
+}
+
+fn check_known(import: &mut Import<'_>) -> Result<()> {
+    let port = import.source;
+    connect(port)?.query(&format!(
+        "{BEFORE}; CREATE TABLE gone (n INT PRIMARY KEY) SELECT 1 AS n;
+         CREATE TABLE past (n INT REFERENCES gone (n) ON DELETE CASCADE) WITH SYSTEM VERSIONING;
+         INSERT INTO past VALUES (1); SET timestamp = 1; DELETE FROM gone"
+    ))?;
+    let refused = String::from_utf8(import.command(&["--check"]).output()?.stderr)?;
+    ensure!(refused.contains("DELETE HISTORY FROM `known`.`past`"), "{refused}");
+    connect(port)?.query("DROP TABLE known.past")?;
+    let checked = import.command(&["--check"]).output()?;
+    let said = String::from_utf8_lossy(&checked.stderr);
+    ensure!(said.contains("generated columns") && said.contains("`known`.`days`"), "{said}");
+    import.follow()?;
+    import.wait_for("caught up and compared")?;
+    connect(port)?.query(LOGGED)?;
+    connect(port)?.query(UNLOGGED)?;
+    let refused = import.cut_over(&[]).err().context("a view is missing")?;
+    ensure!(
+        refused.to_string().contains("differs from the source in view known.unseen"),
+        "{refused}"
+    );
+    connect(port)?.query("SET sql_log_bin = 0; DROP VIEW known.unseen; FLUSH BINARY LOGS")?;
+    let comparison = import.cut_over(&["--compare-again"])?;
+    import.ensure_equal()?;
+    let repaired = ["enums", "hidden", "keyless", "large", "minimal", "tokens", "unlogged"];
+    ensure!(
+        comparison["kind"] == "writes_stopped"
+            && comparison["repaired"]
+                == Value::from(repaired.map(|name| format!("`known`.`{name}`")).to_vec()),
+        "{comparison}"
+    );
+    let mut root = connect(import.cluster.writer_port())?;
+    ensure!(
+        value(
+            &mut root,
+            "INSERT INTO known.tokens (id) VALUES (5); SELECT MAX(id) FROM known.tokens"
+        )? == "105"
+    );
+    let left = "SELECT (SELECT COUNT(*) FROM mysql.user WHERE user LIKE 'sixfold%') + COUNT(*) \
+                FROM information_schema.tables WHERE table_name LIKE 'sixfold%'";
+    ensure!(value(&mut root, left)? == "0", "the import has left something behind");
+    connect(port)?.query("DROP DATABASE known")?;
+    Ok(())
+}
+
+fn check_random(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
+    let port = import.source;
+    let mut all: Vec<_> = seeds
+        .iter()
+        .enumerate()
+        .map(|(index, seed)| Workload::new(*seed, &format!("f{index}")))
+        .collect();
+    for workload in &mut all {
+        workload.sets_clock = false;
+        workload.create(port)?;
+    }
+    let mut work = |episodes| {
+        (0..episodes)
+            .try_for_each(|_| all.iter_mut().try_for_each(|workload| workload.episode(port)))
+    };
+    let mut run = || {
+        work(4)?;
+        import.follow()?;
+        work(2)?;
+        import.wait_for("caught up and compared")?;
+        work(3)?;
+        let comparison = import.cut_over(&[])?;
+        let is_whole = comparison["tables"] == comparison["tables_with_writes_stopped"];
+        let kind = if is_whole { "writes_stopped" } else { "while_following" };
+        ensure!(comparison["kind"] == kind, "{comparison}");
+        import.ensure_equal()
+    };
+    run().with_context(|| all.iter().map(|workload| workload.script.as_str()).collect::<String>())
+}
+
+pub(super) fn check((from, to): (&str, &str), count: u64) -> Result<()> {
+    let Some(program) = server(from).filter(|_| server(to).is_some()) else { return Ok(()) };
+    let Some(cluster) = up(&["--engine-version", to], &[])? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    open_to_everyone(dir.path())?;
+    let stock = Stock::create_with(Path::new(&program), &dir.path().join("source"))?;
+    connect(stock.port)?.query("SET GLOBAL binlog_format = ROW, GLOBAL time_zone = '+09:00'")?;
+    let mut import = Import {
+        cluster: &cluster,
+        source: stock.port,
+        log: dir.path().join("log"),
+        follower: None,
+    };
+    check_known(&mut import)?;
+    Vec::from_iter(seeds(count))
+        .chunks(SEEDS_PER_IMPORT)
+        .try_for_each(|seeds| check_random(&mut import, seeds))
+}
+
+#[test]
+fn an_import_has_the_sources_rows_after_random_statements() -> Result<()> {
+    check(("10.11", "10.11"), rounds(4, 100))
+}

@@ -1,0 +1,105 @@
+//! A cluster without replicas may turn the binary log off, and on again.
+
+use std::process::Child;
+
+use anyhow::{Context as _, Result, ensure};
+use tests::Cluster;
+use tests::cluster::{
+    PATIENCE, free_port_pair, open_to_everyone, signal, sixfold_binary, wait_for_exit,
+};
+
+use super::harness::{Ledger, connect, eventually, refusal, up, value};
+
+/// An instance beside those of the development cluster, which all have the same parameters.
+struct Instance(Child);
+
+impl Instance {
+    fn start(cluster: &Cluster, dir: &std::path::Path, options: &[&str]) -> Result<Instance> {
+        let mut command = std::process::Command::new(sixfold_binary());
+        command.args([
+            "compute",
+            "--engine=mysql",
+            "--name=other",
+            "--role=replica",
+            "--volume=main",
+        ]);
+        command.args([
+            "--control",
+            &cluster.control_address()?,
+            "--port",
+            &free_port_pair()?.to_string(),
+        ]);
+        Ok(Instance(command.args(options).arg("--dir").arg(dir).spawn()?))
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        signal(self.0.id(), libc::SIGTERM);
+        wait_for_exit(&mut self.0, PATIENCE).ok();
+    }
+}
+
+fn wait_for_log_bin(cluster: &Cluster, expected: &str) -> Result<()> {
+    eventually(|| {
+        let found = value(&mut connect(cluster.writer_port())?, "SELECT @@log_bin + 0")?;
+        (found == expected).then_some(()).context("another writer")
+    })
+}
+
+/// Each change follows a kill, so the commits that only the binary log has must be recovered before it goes.
+pub(super) fn check(series: &str) -> Result<()> {
+    let Some(cluster) = up(&["--engine-version", series], &[])? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    open_to_everyone(dir.path())?;
+    let mut ledger = Ledger::start(cluster.writer_port(), 4)?;
+    let other = Instance::start(&cluster, &dir.path().join("other"), &["--set=log_bin=OFF"])?;
+    super::harness::ready(&cluster, "other", "replica")?;
+    ledger.progress(20)?;
+    cluster.kill("writer", "KILL")?;
+    wait_for_log_bin(&cluster, "0")?;
+    ledger.progress(20)?;
+
+    let mut root = connect(cluster.writer_port())?;
+    for sql in ["SHOW BINARY LOGS", "CALL mysql.rds_set_configuration('binlog retention hours', 1)"]
+    {
+        ensure!(refusal(&mut root, sql)?.contains("log_bin=OFF"), "{sql}");
+    }
+    cluster.sixfold(&["dev", "start", "writer", "--no-wait"])?;
+    eventually(|| {
+        let status = cluster.sixfold(&["status"])?;
+        ensure!(status.contains("writer is still starting: it replays the binary log"), "{status}");
+        Ok(())
+    })?;
+
+    signal(other.0.id(), libc::SIGKILL);
+    wait_for_log_bin(&cluster, "1")?;
+    ledger.progress(20)?;
+    ledger.finish()
+}
+
+#[test]
+fn the_binary_log_is_turned_off_and_on_without_losing_a_commit() -> Result<()> {
+    check("10.11")
+}
+
+#[test]
+fn a_rewind_finds_commits_that_no_binary_log_has() -> Result<()> {
+    for (options, session) in [(&["--set=log_bin=OFF"][..], "DO 0"), (&[], "SET sql_log_bin = 0")] {
+        let backups = tempfile::tempdir()?;
+        let backup = format!("--backup=file://{}", backups.path().display());
+        let Some(cluster) = up(&[options, &[&backup]].concat(), &[])? else { return Ok(()) };
+        crate::backup::wait_for_backup(&cluster, &[], |of| of["latest_time"].is_string())?;
+        let mut root = connect(cluster.writer_port())?;
+        root.query(&format!("CREATE DATABASE a; CREATE TABLE a.t (n INT); {session}"))?;
+        let time = value(
+            &mut root,
+            "INSERT INTO a.t VALUES (1), (2); SELECT DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%T.%fZ')",
+        )?;
+        root.query("INSERT INTO a.t VALUES (3); CREATE TABLE a.later (n INT)")?;
+        cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
+        let rows = value(&mut connect(cluster.writer_port())?, "SELECT GROUP_CONCAT(n) FROM a.t")?;
+        ensure!(rows == "1,2", "{options:?}, {session}: the table has {rows}");
+    }
+    Ok(())
+}
