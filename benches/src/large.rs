@@ -14,7 +14,7 @@ use crate::sixfold::{Sixfold, free_port_pair};
 use crate::system::{System as _, connect, until_it_works};
 
 /// Four rows fill a page. They compress well, so that six copies fit beside each other on one disk.
-const ROWS_PER_GIGABYTE: u64 = 1 << 19;
+pub(crate) const ROWS_PER_GIGABYTE: u64 = 1 << 19;
 const BODY: &str = "repeat(md5(id::text), 62)";
 const ROWS_PER_TRANSACTION: u64 = 1 << 15;
 const CHECKED_ROWS: u64 = 256;
@@ -102,7 +102,7 @@ fn measure(arguments: &Arguments, gigabytes: u32) -> Result<Value> {
     Ok(result)
 }
 
-fn load(port: u16, rows: u64) -> Result<f64> {
+pub(crate) fn load(port: u16, rows: u64) -> Result<f64> {
     let mut client = connect(port)?;
     let begun = Instant::now();
     client.batch_execute("create table large (id int primary key, body text)")?;
@@ -116,7 +116,7 @@ fn load(port: u16, rows: u64) -> Result<f64> {
     Ok(begun.elapsed().as_secs_f64())
 }
 
-fn until_restorable(cluster: &Sixfold, time: &str) -> Result<f64> {
+pub(crate) fn until_restorable(cluster: &Sixfold, time: &str) -> Result<f64> {
     let mut client = connect(cluster.endpoint_port())?;
     let begun = Instant::now();
     loop {
@@ -135,6 +135,16 @@ fn until_restorable(cluster: &Sixfold, time: &str) -> Result<f64> {
 
 /// Seconds from a command, whose last word names a new volume, to the first query there. Deletes the volume.
 fn copy(cluster: &Sixfold, command: &[&str], rows: u64) -> Result<f64> {
+    copy_and(cluster, command, rows, |_| Ok(()))
+}
+
+/// The same, with a further check of the server at a port.
+pub(crate) fn copy_and(
+    cluster: &Sixfold,
+    command: &[&str],
+    rows: u64,
+    also: impl FnOnce(u16) -> Result<()>,
+) -> Result<f64> {
     let name = command.last().copied().unwrap_or_default();
     let port = free_port_pair()?;
     let begun = Instant::now();
@@ -143,13 +153,14 @@ fn copy(cluster: &Sixfold, command: &[&str], rows: u64) -> Result<f64> {
     let seconds =
         until_it_works(port, &format!("select * from large where id = {rows} / 2"), begun)?;
     check(port, rows)?;
+    also(port)?;
     cluster.command(&["dev", "serve", name, "--stop"])?;
     cluster.command(&["volume", "delete", name, "--force"])?;
     Ok(seconds)
 }
 
 /// Looks up rows throughout the table, the last one included.
-fn check(port: u16, rows: u64) -> Result<()> {
+pub(crate) fn check(port: u16, rows: u64) -> Result<()> {
     let ids = format!("array(select generate_series({rows}, 1, -{rows} / {CHECKED_ROWS}))");
     let query = format!("select count(*) from large where id = any({ids}) and body = {BODY}");
     let right: i64 = connect(port)?.query_one(&query, &[])?.get(0);

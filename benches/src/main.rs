@@ -21,6 +21,7 @@ mod delay;
 mod disk;
 mod failover;
 mod filled;
+mod fleet;
 mod flood;
 mod forwarding;
 mod global;
@@ -129,6 +130,8 @@ enum Command {
     Bandwidth(bandwidth::Arguments),
     /// Time and memory of a load, a failover, a clone, a rebuild and a restore with 3 and with 30 GB.
     Large(large::Arguments),
+    /// A volume of 13,108 groups on 12 nodes, repairs on 6 to 24 nodes, and the control plane with 300.
+    Fleet(fleet::Arguments),
     /// Replays one log with stock PostgreSQL's recovery and with ours, in turn.
     Redo(redo::Arguments),
     /// Commits and page reads while one node is stopped, slow, or has slow syncs.
@@ -182,6 +185,7 @@ fn main() -> Result<()> {
     match &arguments.command {
         Some(Command::Table(arguments)) => return table::run(arguments, &mut report),
         Some(Command::Bandwidth(arguments)) => return bandwidth::run(arguments, &mut report),
+        Some(Command::Fleet(arguments)) => return fleet::run(arguments, &mut report),
         Some(Command::Large(arguments)) => return large::run(arguments, &mut report),
         Some(Command::Redo(arguments)) => return redo::run(arguments, &mut report),
         Some(Command::Grey(arguments)) => return grey::run(arguments, &mut report),
