@@ -2,17 +2,21 @@
 //! fails or is silent.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use link::{Client, Party};
+use link::{Client, LinkError, Party};
 use types::{Lsn, NodeId, PageKey, SegmentId};
-use wire::Message;
+use wire::{Message, Refusal};
 
 use super::race::{Race, call};
 
 /// Bytes asked for at once by a scan.
 pub(crate) const SCAN_BYTES: u32 = 4 << 20;
+/// Longest wait for members to repair the corruption that a request has met, and the pause between attempts.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_POLL: Duration = Duration::from_millis(250);
 
 /// Where and as of when to read.
 #[derive(Debug, Clone)]
@@ -48,18 +52,34 @@ impl NodeReader {
     }
 
     /// Asks the members in turn until one answers. One that is silent for a second does not hold up the next.
+    /// If none answers and one has met corruption, this waits for its repair (rule D333).
     ///
     /// # Errors
     /// What each of them said, when none does.
     pub fn ask(&mut self, readers: &[NodeId], message: &Message) -> anyhow::Result<Message> {
-        let mut reasons = Vec::new();
-        for (node, answer) in self.race(readers, message) {
-            match answer {
-                Ok(answer) => return Ok(answer),
-                Err(error) => reasons.push(format!("{node}: {error:#}")),
+        let mut deadline = None;
+        loop {
+            let mut reasons = Vec::new();
+            let mut is_repairing = false;
+            for (node, answer) in self.race(readers, message) {
+                match answer {
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => {
+                        is_repairing |= is_corruption(&error);
+                        reasons.push(format!("{node}: {error:#}"));
+                    }
+                }
             }
+            let reasons = reasons.join("; ");
+            if !is_repairing || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                bail!("no storage node answers ({reasons})");
+            }
+            if deadline.is_none() {
+                tracing::warn!(reasons, "a read is waiting for storage nodes to repair corruption");
+                deadline = Some(Instant::now() + REPAIR_TIMEOUT);
+            }
+            std::thread::sleep(REPAIR_POLL);
         }
-        bail!("no storage node answers ({})", reasons.join("; "))
     }
 
     /// Asks one member. A refusal is an error, too.
@@ -107,4 +127,8 @@ impl NodeReader {
             }
         }
     }
+}
+
+fn is_corruption(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref().and_then(LinkError::refusal), Some(Refusal::Damaged(_)))
 }

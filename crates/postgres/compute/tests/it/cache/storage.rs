@@ -25,6 +25,8 @@ pub(super) enum Manner {
     Stands,
     /// Has this block damaged.
     Rotten(u32),
+    /// Refuses so many requests as corrupt, and has then repaired itself.
+    RepairsAfter(u64),
     /// Cannot build these blocks.
     Faulty([u32; 2]),
 }
@@ -63,8 +65,8 @@ pub(super) fn node(number: u8, manner: Manner) -> Node {
                                 decoder.established();
                             }
                             Frame::Message { request, message } => {
-                                counter.fetch_add(1, SeqCst);
-                                let Some(answer) = answer(number, manner, &message) else {
+                                let earlier = counter.fetch_add(1, SeqCst);
+                                let Some(answer) = answer(number, manner, earlier, &message) else {
                                     continue;
                                 };
                                 if stream.write_all(&frame::encode(request, &answer)).is_err() {
@@ -85,9 +87,12 @@ pub(super) fn node(number: u8, manner: Manner) -> Node {
     Node { id, address, asked, connections }
 }
 
-fn answer(number: u8, manner: Manner, message: &Message) -> Option<Message> {
+fn answer(number: u8, manner: Manner, earlier: u64, message: &Message) -> Option<Message> {
     match manner {
-        Manner::Prompt | Manner::Rotten(_) | Manner::Faulty(_) => {}
+        Manner::RepairsAfter(requests) if earlier < requests => {
+            return Some(Message::Refused(Refusal::Damaged("a block".to_owned())));
+        }
+        Manner::Prompt | Manner::RepairsAfter(_) | Manner::Rotten(_) | Manner::Faulty(_) => {}
         Manner::Dawdles(milliseconds) => std::thread::sleep(Duration::from_millis(milliseconds)),
         Manner::Hangs | Manner::Stands => return None,
         Manner::Refuses => {
@@ -279,16 +284,27 @@ fn when_nobody_answers_the_error_says_who_said_what() {
 #[test]
 fn blocking_readers_pass_over_a_silent_zone_once_and_still_wait_for_a_slow_member() {
     let nodes = [node(1, Manner::Hangs), node(2, Manner::Hangs), node(3, Manner::Dawdles(1_200))];
+    assert!(matches!(ask_blocking(&nodes.each_ref()), Ok(Message::Pages(_))));
+    let prompt = node(4, Manner::Prompt);
+    assert!(matches!(ask_blocking(&[&nodes[0], &nodes[1], &prompt]), Ok(Message::Pages(_))));
+    assert_eq!(nodes[1].asked.load(SeqCst), 1, "a new reader knows that it was silent");
+}
+
+/// Rule D333 of `volume`. A new writer reads its catalog this way, and exits on an error.
+#[test]
+fn blocking_readers_wait_for_a_repair_but_not_for_other_refusals() {
+    let behind = node(1, Manner::Refuses);
+    ask_blocking(&[&behind]).expect_err("it is behind");
+    assert_eq!(behind.asked.load(SeqCst), 1);
+    let corrupt = node(2, Manner::RepairsAfter(2));
+    assert!(matches!(ask_blocking(&[&behind, &corrupt]), Ok(Message::Pages(_))));
+}
+
+fn ask_blocking(nodes: &[&Node]) -> anyhow::Result<Message> {
     let segment = types::SegmentId { volume: VolumeId(9), group: GroupId(0) };
     let keys = vec![Key::Block(REL, Fork::Main, 1).encode()];
     let request = Message::ReadPages { segment, read_point: Lsn(77), complete_to: Lsn(70), keys };
-    let ask = |nodes: &[&Node]| {
-        let addresses = nodes.iter().map(|node| (node.id, node.address.clone())).collect();
-        let members: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        volume::NodeReader::new(party(), addresses).ask(&members, &request).expect("answered")
-    };
-    assert!(matches!(ask(&nodes.each_ref()), Message::Pages(_)));
-    let prompt = node(4, Manner::Prompt);
-    assert!(matches!(ask(&[&nodes[0], &nodes[1], &prompt]), Message::Pages(_)));
-    assert_eq!(nodes[1].asked.load(SeqCst), 1, "a new reader knows that it was silent");
+    let addresses = nodes.iter().map(|node| (node.id, node.address.clone())).collect();
+    let members: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    volume::NodeReader::new(party(), addresses).ask(&members, &request)
 }
