@@ -86,18 +86,23 @@ pub(super) fn complaints(outcome: &Outcome, strict: bool) -> Vec<String> {
     complaints
 }
 
-/// The start of a failed test's panic or error, indented. In the full output it follows pages of logs, which a
-/// shortened CI log may show instead.
+/// The start of a failed test's panic or error, and of that error's causes, indented. In the full output they lie among
+/// pages of logs, which a shortened CI log may show instead.
 fn cause(outcome: &Outcome, test: &str) -> String {
     let name = test.split_once("::").map_or(test, |(_binary, name)| name);
     let heading = format!("---- {name} stdout ----");
     let printed = outcome.stdout.lines().skip_while(|line| *line != heading).skip(1);
-    printed
+    let lines: Vec<_> = printed
         .take_while(|line| !line.starts_with("---- ") && *line != "failures:")
         .skip_while(|line| !line.starts_with("Error: ") && !line.contains(" panicked at "))
         .take_while(|line| !line.eq_ignore_ascii_case("stack backtrace:"))
         .filter(|line| !line.is_empty())
-        .take(CAUSE_LINES)
+        .collect();
+    let causes_at = lines.iter().rposition(|line| *line == "Caused by:");
+    let (error, causes) = lines.split_at(causes_at.unwrap_or(lines.len()));
+    [error, causes]
+        .into_iter()
+        .flat_map(|lines| lines.iter().take(CAUSE_LINES))
         .flat_map(|line| "\n    ".chars().chain(line.chars().take(CAUSE_WIDTH)))
         .collect()
 }
@@ -149,6 +154,14 @@ mod tests {
             cause(&outcome, "it::a::two"),
             "\n    thread 'a::two' panicked at a.rs:1:\n    only 9"
         );
+    }
+
+    #[test]
+    fn logs_in_an_errors_context_do_not_hide_its_cause() {
+        let logs = "INFO ready\n".repeat(100);
+        let stdout = format!("---- a::one stdout ----\nError: {logs}\nCaused by:\n  refused\n");
+        let outcome = Outcome { stdout, ..Outcome::default() };
+        assert!(cause(&outcome, "it::a::one").ends_with("refused"));
     }
 
     #[test]
