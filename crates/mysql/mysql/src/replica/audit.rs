@@ -25,6 +25,8 @@ const LAG_MAX: Duration = Duration::from_millis(200);
 /// The time between two chunks is at least so many times what the first took.
 const REST_FACTOR: u32 = 20;
 const RETRY_OLD_WRITER_AFTER: Duration = Duration::from_secs(60);
+/// A busy host fails single attempts. After so many in a row, the next table has its turn.
+const FAILURES_MAX: u32 = 12;
 
 /// Whose turn it is. Pure.
 #[derive(Default)]
@@ -32,6 +34,8 @@ struct Turns {
     order: VecDeque<TableName>,
     /// Where each of those goes on, and whether it has changed since its pass began.
     passes: BTreeMap<TableName, (Option<Key>, bool)>,
+    /// Failed attempts at the next chunk.
+    failures: u32,
 }
 
 impl Turns {
@@ -48,8 +52,17 @@ impl Turns {
         self.order.front().map(|name| (name, self.passes[name].0.as_ref()))
     }
 
+    /// The next chunk could not be compared. Returns its table if that loses its turn.
+    fn fail(&mut self) -> Option<&TableName> {
+        self.failures = (self.failures + 1) % FAILURES_MAX;
+        let name = self.order.pop_front_if(|_| self.failures == 0)?;
+        self.order.push_back(name);
+        self.order.back()
+    }
+
     /// The next chunk was read up to this key, or to the table's end.
     fn advance(&mut self, last: Option<Key>) {
+        self.failures = 0;
         let Some(name) = self.order.pop_front() else { return };
         let has_changed = self.passes.remove(&name).is_some_and(|(_, has_changed)| has_changed);
         if last.is_some() || has_changed {
@@ -88,7 +101,11 @@ impl Audit {
                 Ok(()) if state.suspicion.is_some() => CONFIRM_AFTER.min(self.interval),
                 Ok(()) => self.interval.max(begun.elapsed() * REST_FACTOR),
                 Err(error) => {
-                    tracing::debug!(error = format!("{error:#}"), "cannot compare with the writer");
+                    if let Some(table) = state.turns.fail().map(quoted) {
+                        let error = format!("{error:#}");
+                        tracing::warn!(table, error, "cannot compare with the writer; will retry");
+                        state.suspicion = None;
+                    }
                     if error.is::<Unsupported>() { RETRY_OLD_WRITER_AFTER } else { self.interval }
                 }
             };
@@ -151,6 +168,19 @@ impl Audit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_that_cannot_be_compared_is_named_and_does_not_hold_up_the_others() {
+        let [bad, good] = ["bad", "good"].map(|table| ("d".to_owned(), table.to_owned()));
+        let mut turns = Turns::default();
+        turns.add(bad.clone());
+        turns.add(good.clone());
+        (1..FAILURES_MAX).for_each(|_| assert_eq!(turns.fail(), None));
+        assert_eq!(turns.fail(), Some(&bad));
+        assert_eq!(turns.next(), Some((&good, None)));
+        turns.advance(None);
+        assert_eq!(turns.next(), Some((&bad, None)));
+    }
 
     #[test]
     fn tables_take_turns_and_are_read_again_only_after_a_change() {

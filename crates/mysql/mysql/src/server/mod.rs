@@ -268,10 +268,11 @@ fn serve_pages(
         if request == PageRequest::CARRY.encode() {
             if let Some((old, pages_max)) = &inherited
                 && let Err(error) = old.send(&socket, storage, *pages_max, &is_gone)
+                && !is_gone()
             {
-                tracing::debug!(
+                tracing::warn!(
                     error = format!("{error:#}"),
-                    "the cache is not carried over in full"
+                    "the new server has only part of its predecessor's cache, and fetches the rest on demand"
                 );
             }
             socket.write_all(request.as_flattened()).ok(); // the next read fails too
