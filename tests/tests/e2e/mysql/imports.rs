@@ -26,6 +26,9 @@ const BEFORE: &str = "CREATE DATABASE known; USE known; SET sql_mode = '', time_
     INSERT INTO large SELECT ELT(seq % 3 + 1, 'é', 'E', 'z'), 18446744073709551615 - seq, 0 FROM seq_1_to_41000;
     CREATE TABLE tokens (id INT PRIMARY KEY); INSERT INTO tokens VALUES (1), (2); CREATE TABLE unlogged LIKE tokens;
     INSERT INTO unlogged VALUES (1), (2); CREATE TABLE keyless ENGINE = MyISAM SELECT id FROM tokens;
+    CREATE TABLE indexed (id INT PRIMARY KEY, n INT, KEY (n)); CREATE TABLE defaulted LIKE indexed; CREATE TABLE referring LIKE indexed;
+    CREATE TABLE unchanged (id INT AUTO_INCREMENT PRIMARY KEY, at TIMESTAMP DEFAULT '2026-01-01', f FLOAT DEFAULT 0.1, b BIT(3) DEFAULT 5,
+        s VARCHAR(9) CHARSET latin1 DEFAULT 'é', j JSON, l TEXT, u UUID DEFAULT UUID(), p POINT NOT NULL, SPATIAL (p), FULLTEXT (l), UNIQUE (l)) ENGINE = MyISAM;
     CREATE TRIGGER noted BEFORE INSERT ON tokens FOR EACH ROW SET NEW.id = NEW.id + 100;
     CREATE TABLE minimal (id INT PRIMARY KEY, a INT, b INT DEFAULT 0); INSERT INTO minimal VALUES (1, 1, 1)";
 /// Each of these is in the log, and replays differently. The update stops replication.
@@ -33,6 +36,7 @@ const LOGGED: &str = "USE known; ALTER TABLE tokens ADD token CHAR(36) NOT NULL 
     ALTER TABLE keyless ADD token CHAR(36) DEFAULT UUID(); UPDATE keyless SET id = 3 WHERE id = 2;
     SET binlog_row_image = MINIMAL; REPLACE INTO minimal (id, a) VALUES (1, 2)";
 const UNLOGGED: &str = "USE known; SET sql_log_bin = 0; DELETE FROM unlogged WHERE id = 1; DROP TABLE enums;
+    ALTER TABLE indexed ADD UNIQUE (n); ALTER TABLE defaulted ALTER n SET DEFAULT 1; ALTER TABLE referring ADD FOREIGN KEY (n) REFERENCES indexed (id);
     UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1; CREATE TABLE hidden SELECT 1 AS n; CREATE VIEW unseen AS SELECT 1";
 
 struct Import<'a> {
@@ -131,7 +135,18 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
     connect(port)?.query("SET sql_log_bin = 0; DROP VIEW known.unseen; FLUSH BINARY LOGS")?;
     let comparison = import.cut_over(&["--compare-again"])?;
     import.ensure_equal()?;
-    let repaired = ["enums", "hidden", "keyless", "large", "minimal", "tokens", "unlogged"];
+    let repaired = [
+        "defaulted",
+        "enums",
+        "hidden",
+        "indexed",
+        "keyless",
+        "large",
+        "minimal",
+        "referring",
+        "tokens",
+        "unlogged",
+    ];
     ensure!(
         comparison["kind"] == "writes_stopped"
             && comparison["repaired"]

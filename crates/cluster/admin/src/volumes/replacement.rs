@@ -45,7 +45,8 @@ pub fn check_rewindable(control: &Client, volume: &VolumeInfo) -> anyhow::Result
     ensure!(volume.initialized, "volume {name} holds no database yet");
     if let Some(global) = control.global_of(volume.id, None)? {
         bail!(
-            "volume {name} belongs to global database {} and cannot be rewound; detach it first with `sixfold global remove-region REGION --name {name}`",
+            "volume {name} belongs to global database {} and cannot be rewound; detach it first with `sixfold global remove-region REGION --name {name}`, \
+             for each region and last for the primary",
             global.config.name
         );
     }

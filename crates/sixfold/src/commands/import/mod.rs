@@ -75,10 +75,12 @@ fn describe(proof: &Proof) -> (Value, String) {
     } else {
         let text = format!(
             "All tables ({tables}) equal the source's, compared while the import followed it ({stopped} also with its writes \
-             stopped).\nA later change that bypassed its binary log would be missed; only --compare-again rules that out.\n"
+             stopped).\nA later change of a table that bypassed its binary log would be missed; only --compare-again rules that out.\n"
         );
         ("while_following", text)
     };
+    text +=
+        "Views, triggers and events were compared by name, and accounts by name and password.\n";
     if !found.repaired.is_empty() {
         text += &format!("These differed, and were repaired: {}\n", found.repaired.join(", "));
     }

@@ -331,7 +331,7 @@ impl Comparer<'_> {
         };
         self.turn.plan.tables[index].note_definition(&table);
         let mut must_copy =
-            self.turn.plan.tables[index].must_copy || !self.pair().has_shape(&table)?;
+            self.turn.plan.tables[index].must_copy || !self.pair().has_definition(&table)?;
         while !must_copy {
             (self.report)(&format!("comparing {}", quoted(&name)))?;
             let after = self.turn.plan.tables[index].after.clone();

@@ -13,6 +13,20 @@ use crate::import::replication::Lasting;
 use crate::import::rows::{self, BEFORE_LOADING};
 
 pub(super) const CHUNK_ROWS: u64 = 20_000;
+/// The parts of a definition that depend on neither engine nor series: a view, its fields and a condition for its rows.
+const DEFINITION: [(&str, &str, &str); 3] = [
+    (
+        "columns",
+        "column_name, is_nullable, column_default, character_maximum_length, numeric_precision, numeric_scale",
+        "TRUE",
+    ),
+    ("statistics", "index_name, non_unique, seq_in_index, column_name", "column_name <> 'row_end'"),
+    (
+        "key_column_usage",
+        "column_name, referenced_table_name, referenced_column_name",
+        "referenced_table_name IS NOT NULL",
+    ),
+];
 
 /// The source's snapshot, and the copy at the same place.
 pub(super) struct Pair<'a> {
@@ -31,10 +45,22 @@ impl Pair<'_> {
         Ok(session)
     }
 
-    /// Whether the copy has a table with these columns and this key.
-    pub fn has_shape(&self, table: &Table) -> Result<bool> {
+    /// Whether the copy has a table with the same columns, defaults, indexes and foreign keys.
+    pub fn has_definition(&mut self, table: &Table) -> Result<bool> {
         let ours = Table::describe(&mut self.local()?, &table.name)?;
-        Ok(ours.is_some_and(|ours| ours.shape() == table.shape()))
+        if ours.is_none_or(|ours| ours.shape() != table.shape()) {
+            return Ok(false);
+        }
+        let (database, name) = &table.name;
+        let checksums = DEFINITION.map(|(view, fields, condition)| {
+            format!(
+                "(SELECT SUM(CRC32(CONCAT_WS(',', {fields}))) FROM information_schema.{view} \
+                 WHERE table_schema = {} AND table_name = {} AND {condition})",
+                quote(database),
+                quote(name)
+            )
+        });
+        self.agrees(&format!("SELECT {}", checksums.join(", ")))
     }
 
     /// Both servers work at once.
