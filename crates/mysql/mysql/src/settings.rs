@@ -423,6 +423,21 @@ mod tests {
     }
 
     #[test]
+    fn the_binary_log_is_turned_off_in_every_spelling_and_the_last_one_counts() {
+        for off @ (name, value) in [
+            ("log_bin", "OFF"),
+            ("LOG-BIN", "0"),
+            ("skip-log-bin", "1"),
+            ("disable_log_bin", ""),
+            ("binlog_format", "off"),
+        ] {
+            check(name, value).expect(name);
+            assert!(!keeps_binlog([off].into_iter()), "{name}");
+            assert!(keeps_binlog([off, ("log_bin", "ON")].into_iter()), "{name}");
+        }
+    }
+
+    #[test]
     fn other_settings_and_the_fixed_values_are_accepted() {
         for (name, value) in [
             ("sync_binlog", "1"),

@@ -50,7 +50,9 @@ impl InstanceChange {
         (set, unset): (&[(String, String)], &[String]),
         progress: &dyn Progress,
     ) -> anyhow::Result<InstanceChange> {
-        let set = checked_parameters(&control.cluster(name)?.cluster, set, progress)?;
+        let cluster = control.cluster(name)?.cluster;
+        let set = checked_parameters(&cluster, set, progress)?;
+        super::requests::check_other_regions(control, &cluster, &set)?;
         for _ in 0..CONFLICTS_MAX {
             let cluster = control.cluster(name)?.cluster;
             let record = cluster.instance(instance).with_context(|| {

@@ -156,6 +156,23 @@ pub fn check_instances(
     if count > 1 { crate::engines::of(engine).check_replicas(parameters) } else { Ok(()) }
 }
 
+/// Refuses parameters that would stop the replicas of a secondary region.
+pub(super) fn check_other_regions(
+    control: &Client,
+    cluster: &DbCluster,
+    parameters: &Parameters,
+) -> anyhow::Result<()> {
+    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
+    let Err(refusal) = crate::engines::of(&cluster.engine).check_replicas(parameters) else {
+        return Ok(());
+    };
+    let mut regions = control.global_of(volume, None)?.into_iter().flat_map(|view| view.regions);
+    match regions.find(|region| region.replicas > 0) {
+        Some(region) => Err(refusal.context(format!("region {} has a replica", region.name))),
+        None => Ok(()),
+    }
+}
+
 /// The request for an instance of this class.
 #[doc(hidden)]
 pub fn instance_spec(name: String, class: Option<&str>) -> anyhow::Result<InstanceSpec> {
@@ -215,6 +232,7 @@ pub fn modify(
     let status = match set {
         Some(mut set) => {
             check_instances(&cluster.engine, &set, cluster.instances.len())?;
+            check_other_regions(control, &cluster, &set)?;
             discard_inherited(control, &cluster, &options.unset, &mut set)?;
             warn_of_unknown(&cluster, &options.unset, &set, progress);
             let (status, previous) =

@@ -212,7 +212,8 @@ impl Service {
                 let report =
                     instance.and_then(|instance| inner.heartbeats.replay(&instance.process));
                 if let Some(obstacle) = report.and_then(|report| report.obstacle.as_ref()) {
-                    waiting.reason = format!("{}; {}", waiting.reason, obstacle.reason);
+                    waiting.reason =
+                        format!("{}; {}; {}", waiting.reason, obstacle.reason, obstacle.remedy);
                 }
                 health.waiting.push(waiting);
             }
