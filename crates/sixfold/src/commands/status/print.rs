@@ -121,7 +121,7 @@ fn summary(out: &mut String, report: &Report) {
 
 /// A table of instances.
 pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
-    let head = ["instance", "role", "endpoint", "postgres", "daemon", "replayed", "lag", "state"];
+    let head = ["instance", "role", "endpoint", "server", "daemon", "replayed", "lag", "state"];
     let mut rows = vec![row(head)];
     rows.extend(instances.iter().map(|i| {
         let (pid, daemon) = (optional(i.pid), optional(i.daemon_pid));
