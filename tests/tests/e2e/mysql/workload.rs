@@ -173,22 +173,25 @@ impl Workload {
 
 /// Every stored value of every table in these databases, history included, by table.
 pub fn read_all(session: &mut Session, databases: &str) -> Result<BTreeMap<String, Vec<String>>> {
+    // In a join, the server would open the tables of all databases.
+    let versioned = session.query(&format!(
+        "SET time_zone = '+00:00'; SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
+         WHERE table_schema {databases} AND table_type = 'SYSTEM VERSIONED'"
+    ))?;
+    let versioned: Vec<_> = versioned.rows.into_iter().flatten().flatten().collect();
     let tables = session.query(&format!(
-        "SET time_zone = '+00:00'; SELECT CONCAT(table_schema, '.', table_name), table_type = 'SYSTEM VERSIONED', \
+        "SELECT CONCAT(table_schema, '.', table_name), \
          GROUP_CONCAT(CONCAT('QUOTE(', IF(data_type IN ('enum', 'float'), CONCAT(column_name, ' + 0e0'), \
          CONCAT('CONVERT(', column_name, ' USING utf8mb4)')), ')') ORDER BY ordinal_position) \
-         FROM information_schema.tables JOIN information_schema.columns USING (table_schema, table_name) \
-         WHERE tables.table_schema {databases} AND columns.table_schema {databases} GROUP BY 1, 2"
+         FROM information_schema.columns WHERE table_schema {databases} GROUP BY 1"
     ))?;
     let mut all = BTreeMap::new();
     for row in tables.rows {
-        let [Some(name), Some(is_versioned), Some(values)] = &row[..] else { bail!("{row:?}") };
-        let (period, history) = match is_versioned.as_str() {
-            "1" => (
-                ", row_start, LEAST(row_end, TIMESTAMP '2038-01-01 00:00:00')",
-                "FOR SYSTEM_TIME ALL",
-            ),
-            _ => ("", ""),
+        let [Some(name), Some(values)] = &row[..] else { bail!("{row:?}") };
+        let (period, history) = if versioned.contains(name) {
+            (", row_start, LEAST(row_end, TIMESTAMP '2038-01-01 00:00:00')", "FOR SYSTEM_TIME ALL")
+        } else {
+            ("", "")
         };
         let sql = format!("SELECT CONCAT_WS(' ', {values}{period}) FROM {name} {history}");
         let mut rows: Vec<_> =
