@@ -40,7 +40,8 @@ pub fn explain<'a>(
                 return Some("A replica has no binary log; use the writer endpoint, or read @@gtid_slave_pos".to_owned());
             }
             ["SLAVE", "REPLICA", "ALL"].into_iter().any(shows).then(|| {
-                "The lag of this replica is unknown, because the storage nodes do not answer it; see `sixfold status`".to_owned()
+                "The lag of this replica is unknown, because the storage nodes do not answer it or its region is behind the primary; \
+                 see `sixfold status` and `sixfold global status`".to_owned()
             })
         }
         NO_BINLOG | CANNOT_SEND_BINLOG if code == NO_BINLOG || says("is not open") => Some(

@@ -304,6 +304,16 @@ fn a_secondary_region_reads_and_takes_over() -> Result<()> {
     ledger.progress(20)?;
     ledger.wait_until_visible(regions.port(1) + 1)?;
 
+    eventually(|| {
+        let has_replica = regions.view(0)?.regions.iter().any(|region| region.replicas > 0);
+        has_replica.then_some(()).context("east does not know of west's replica")
+    })?;
+    let refused = regions.try_sixfold(0, &["cluster", "modify", "main", "--set=log_bin=OFF"])?;
+    ensure!(
+        String::from_utf8_lossy(&refused.stderr).contains("region west has a replica"),
+        "{refused:?}"
+    );
+
     regions.global(&["switchover", "--to", "west"])?;
     ledger.progress(20)?;
     ledger.wait_until_visible(regions.port(0) + 1)?;
@@ -311,6 +321,18 @@ fn a_secondary_region_reads_and_takes_over() -> Result<()> {
 
     // With nothing in flight, an unplanned failover loses nothing either.
     regions.wait_until_current(0, regions.view(1)?.config.term())?;
+    eventually(|| {
+        let status = connect(regions.port(0) + 1)?.query("SHOW SLAVE STATUS")?;
+        ensure!(status.get("Seconds_Behind_Master") == Some("0"), "{status:?}");
+        Ok(())
+    })?;
+    ensure!(regions.try_sixfold(0, &["dev", "kill", "west"])?.status.success());
+    eventually(|| {
+        let mut reader = connect(regions.port(0) + 1)?;
+        ensure!(refusal(&mut reader, "SHOW SLAVE STATUS")?.contains("its region is behind"));
+        ensure!(value(&mut reader, super::readers::OWN_ROW)? == "0 1");
+        Ok(())
+    })?;
     regions.global(&["failover", "--to", "east", "--allow-data-loss"])?;
     eventually(|| {
         let mut root = login(regions.port(0), "root", "")?;
@@ -355,7 +377,6 @@ fn replicas_of_mariadb_11_equal_the_writer() -> Result<()> {
     super::mixed::check(&["--engine-version=11.8"])
 }
 
-/// Both change how the server calls the preload library's hooks.
 #[test]
 fn a_replica_of_mariadb_11_has_the_writers_rows_after_random_statements() -> Result<()> {
     super::differential::check("11.8")
@@ -378,6 +399,38 @@ fn a_reader_of_mariadb_11_never_stays_on_old_rows() -> Result<()> {
     super::readers::check("11.8")
 }
 
+/// The snapshot's rows are first read at the end, so they come from storage as of the pin.
+#[test]
+fn a_snapshot_on_a_replica_outlasts_a_gigabyte_of_log() -> Result<()> {
+    let roomy = ["--set=innodb_buffer_pool_size=128M", "--set=innodb_log_file_size=256M"];
+    let Some(cluster) = up(&roomy, &[])? else { return Ok(()) };
+    let mut root = connect(cluster.writer_port())?;
+    root.query(
+        "CREATE DATABASE d; USE d; CREATE TABLE filler (id INT PRIMARY KEY, v LONGBLOB);
+         CREATE TABLE t (id INT PRIMARY KEY, v TEXT) SELECT seq AS id, REPEAT(MD5(seq), 30) AS v FROM seq_1_to_5000",
+    )?;
+    let sum = "SELECT SUM(CRC32(v)) FROM d.t";
+    let before = value(&mut root, sum)?;
+    cluster.sixfold(&["replica", "add"])?;
+    let replica = ready(&cluster, "replica-1", "replica")?;
+    let mut dump = connect(replica)?;
+    dump.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
+    root.query("SET sql_log_bin = 0; UPDATE t SET v = 'changed'; SET sql_log_bin = 1")?;
+    let control = registry::Client::new(&cluster.control_address()?);
+    let held = || -> Result<u64> {
+        let hold = control.replicas()?.pop().and_then(|replica| replica.report.hold);
+        Ok(hold.map_or(0, |hold| hold.behind_bytes))
+    };
+    while held()? < types::REPLICA_BEHIND_BYTES_MAX / 2 * 3 {
+        root.query("REPLACE INTO filler VALUES (1, REPEAT(UUID(), 100000))")?;
+        dump.query("DO 0").context("the snapshot's session was closed")?;
+    }
+    ensure!(value(&mut dump, sum)? == before);
+    ensure!(value(&mut connect(replica)?, sum)? == value(&mut root, sum)?);
+    Ok(())
+}
+
+/// Both change how the server calls the preload library's hooks.
 #[test]
 fn replicas_work_with_the_performance_schema_and_a_thread_pool() -> Result<()> {
     let options = [

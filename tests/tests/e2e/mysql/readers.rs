@@ -6,7 +6,7 @@ use tests::Cluster;
 use super::harness::{Session, connect, eventually, login, ready, refusal, up, value};
 use super::tools::{client, output, server};
 
-const OWN_ROW: &str = "SELECT CONCAT(is_current, ' ', replica_lag_in_milliseconds > 0) \
+pub(super) const OWN_ROW: &str = "SELECT CONCAT(is_current, ' ', replica_lag_in_milliseconds > 0) \
     FROM information_schema.replica_host_status WHERE server_id = @@aurora_server_id";
 
 fn wait_for(port: u16, sql: &str, expected: &str) -> Result<()> {

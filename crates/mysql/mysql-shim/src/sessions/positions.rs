@@ -29,7 +29,7 @@ pub(super) fn hide_binlog() {
     }
 }
 
-/// A server that is given nothing reports no lag. So `SHOW SLAVE STATUS` is refused while storage does not answer.
+/// A server that is given nothing reports no lag. So `SHOW SLAVE STATUS` is refused while the lag is unknown.
 pub(super) fn guard_status(shim: &Shim) {
     for kind in commands::SHOW_SLAVE_STATUS.iter() {
         // SAFETY: the flags are an array by kind of statement, and no other thread writes them.

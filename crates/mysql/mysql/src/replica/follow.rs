@@ -176,12 +176,13 @@ impl Follower {
     }
 
     /// Tells its sessions how far it is (rule M20).
-    pub fn show_lag(&self) {
+    pub fn show_lag(&self, region_behind: Option<Duration>) {
         let (progress, board, now) = (lock(&self.progress), &self.server.board, Instant::now());
         let lag = progress.lag(now);
         let silence = || now.duration_since(progress.polled.unwrap_or(self.started));
-        board.lag_ms.store(lag.unwrap_or_else(silence).as_millis() as u64, Relaxed);
-        board.is_lag_unknown.store(lag.is_none(), Relaxed);
+        let shown = lag.unwrap_or_else(silence) + region_behind.unwrap_or_default();
+        board.lag_ms.store(shown.as_millis() as u64, Relaxed);
+        board.is_lag_unknown.store(lag.is_none() || region_behind.is_some(), Relaxed);
         board.has_stopped.store(progress.stopped.is_some(), Relaxed);
     }
 

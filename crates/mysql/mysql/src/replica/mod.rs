@@ -5,7 +5,7 @@
 //! on a new pin, and lets the first drain.
 //!
 //! Reading order: `binlog`, `statements`, `tail`, `stream` and `feed` (the log's way from storage to a server), `pin`,
-//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `servers` and `audit`.
+//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `region`, `servers` and `audit`.
 
 mod audit;
 mod binlog;
@@ -15,6 +15,7 @@ mod hold;
 mod pin;
 mod policy;
 mod port;
+mod region;
 mod retire;
 mod servers;
 mod statements;

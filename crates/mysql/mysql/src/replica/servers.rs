@@ -16,6 +16,7 @@ use super::hold::Holds;
 use super::pin::{NoBinlog, Pinned, Pins};
 use super::policy::{Drain, Facts, WastedStart};
 use super::port::Port;
+use super::region::RegionLag;
 use crate::catalog::lock;
 use crate::host::Host;
 use crate::storage::Members;
@@ -39,6 +40,7 @@ pub struct Servers<'a> {
     heartbeat: &'a ReplicaHeartbeat<Pins>,
     port: &'a Port,
     members: Arc<Members>,
+    region: RegionLag,
     current: Follower,
     /// Oldest first, each with when it was replaced.
     draining: Vec<(Follower, Instant)>,
@@ -69,6 +71,7 @@ impl<'a> Servers<'a> {
         let volume = role::read(host, heartbeat.volume())?;
         let members = Arc::new(Members::new(&host.config.party(&volume), volume));
         let pinned = Pinned::now(host, &members, &|| check(heartbeat))?;
+        let region = RegionLag::start(host.control.clone(), heartbeat.volume())?;
         heartbeat.follow(Pins {
             current: pinned.at,
             oldest: pinned.at,
@@ -77,7 +80,8 @@ impl<'a> Servers<'a> {
         heartbeat.set(|beat| "starting".clone_into(&mut beat.state));
         let current = Follower::start(host, (pinned, &members), None, &|| check(heartbeat))?;
         directory::sweep_later(&host.config.dir)?;
-        let servers = Servers { host, heartbeat, port, members, current, draining: Vec::new() };
+        let servers =
+            Servers { host, heartbeat, port, members, region, current, draining: Vec::new() };
         servers.catch_up(&servers.current, &|| false)?;
         servers.publish()?;
         heartbeat.set(|beat| "ready".clone_into(&mut beat.state));
@@ -198,8 +202,9 @@ impl<'a> Servers<'a> {
         let (current, holds) = (self.current.pin, self.holds());
         let oldest = holds.oldest;
         holds.report(self.draining.first().map_or(Duration::ZERO, |(_, since)| since.elapsed()));
-        self.draining.iter().for_each(|(old, _)| old.show_lag());
-        self.current.show_lag();
+        let region_behind = self.region.behind();
+        self.draining.iter().for_each(|(old, _)| old.show_lag(region_behind));
+        self.current.show_lag(region_behind);
         self.heartbeat.follow(Pins { current, oldest, members: Arc::clone(&self.members) });
         let lag_ms = self.current.lag().map(|lag| lag.as_millis() as u64);
         self.heartbeat.set(|beat| beat.lag_ms = lag_ms);
