@@ -36,6 +36,7 @@ pub(crate) struct Unable(Mutex<HashMap<Arc<str>, Instant>>);
 
 impl Unable {
     pub fn add(&self, server: &Arc<str>) {
+        tracing::info!(%server, "instance does not support socket handoff; forwarding");
         let mut servers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         servers.retain(|_, at| at.elapsed() < OFFER_AGAIN_AFTER);
         servers.insert(Arc::clone(server), Instant::now());

@@ -7,7 +7,7 @@ pub enum Protocol {
     /// PostgreSQL's protocol.
     #[default]
     Postgres,
-    /// MySQL's protocol. Sessions are always forwarded.
+    /// MySQL's protocol.
     Mysql,
 }
 

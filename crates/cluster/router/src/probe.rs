@@ -103,7 +103,7 @@ impl Contact {
 async fn probe(server: &str, protocol: Protocol) -> io::Result<()> {
     let stream = connect(server, None).await?;
     if protocol == Protocol::Mysql {
-        return crate::mysql::greeting(stream).await.map(drop);
+        return crate::mysql::greeting(&stream).await.map(drop);
     }
     // There is no such socket, so the server declines it.
     let offer = Preamble::Handoff { name: crate::handoff::random()?, token: 0 };

@@ -32,14 +32,16 @@ pub(crate) struct Request<'a> {
     /// The address that the server is to see instead of the router's.
     pub address: Option<SocketAddr>,
     pub protocol: Protocol,
+    /// The socket may go to a server on this host.
+    pub may_offer: bool,
 }
 
 /// What a server that is up has done.
 pub(crate) enum Answer {
     /// It sent these bytes for the client.
     Bytes(Vec<u8>),
-    /// It has the client's socket, and waits for the router to commit.
-    Socket,
+    /// It has the client's socket, and waits for the router to commit. The client is to get these bytes first.
+    Socket(Vec<u8>),
 }
 
 /// Asks a server, over a new connection unless there is one. The error says why it is not up.
@@ -53,16 +55,30 @@ pub(crate) async fn reach(
         Some(stream) => stream,
         None => connect(server, request.address).await?,
     };
+    let offers = request.may_offer && handoff::is_local(&stream) && !unable.contains(server);
     if request.protocol == Protocol::Mysql {
-        return crate::mysql::greeting(stream).await;
+        let greeting = crate::mysql::greeting(&stream).await?;
+        if !offers || crate::mysql::error_in(&greeting).is_some() {
+            return Ok((stream, Answer::Bytes(greeting)));
+        }
+        return match handoff::offer(&stream, request.client).await {
+            Ok(Some(Note::Proceed)) => Ok((stream, Answer::Socket(greeting))),
+            Ok(Some(Note::Declined)) => Ok((stream, Answer::Bytes(greeting))),
+            // A server that knows no offers closes with ours unread, which may destroy its error.
+            Ok(_) | Err(_) => {
+                unable.add(server);
+                let stream = connect(server, None).await?;
+                let greeting = crate::mysql::greeting(&stream).await?;
+                Ok((stream, Answer::Bytes(greeting)))
+            }
+        };
     }
-    if request.is_unread && handoff::is_local(&stream) && !unable.contains(server) {
+    if offers {
         match handoff::offer(&stream, request.client).await? {
-            Some(Note::Proceed) => return Ok((stream, Answer::Socket)),
+            Some(Note::Proceed) => return Ok((stream, Answer::Socket(Vec::new()))),
             Some(Note::Declined) => {}
             Some(_) => return Err(io::Error::other(NOT_NOW)),
             None => {
-                tracing::info!(%server, "instance does not support socket handoff; forwarding");
                 unable.add(server);
                 stream = connect(server, request.address).await?;
             }

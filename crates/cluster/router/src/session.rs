@@ -137,7 +137,14 @@ impl Hall {
             }
             let address = self.options.forward_client_address.then_some(from);
             let protocol = Protocol::Postgres;
-            let request = Request { client, packet: &bytes, is_unread, address, protocol };
+            let request = Request {
+                client,
+                packet: &bytes,
+                is_unread,
+                address,
+                protocol,
+                may_offer: is_unread,
+            };
             // Boxed, so that an idle session does not keep the memory of its start.
             let (mut link, answer) = Box::pin(self.place(wish, before.take(), request)).await?;
             let Answer::Bytes(answer) = answer else { return Ok(Some(link)) };

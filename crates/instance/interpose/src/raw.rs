@@ -92,6 +92,13 @@ pub unsafe fn send(fd: c_int, from: *const c_void, bytes: size_t, flags: c_int) 
     size(unsafe { syscall(libc::SYS_sendto, fd, from, bytes, flags, 0usize, 0usize) })
 }
 
+#[doc(hidden)]
+#[inline]
+pub unsafe fn recv(fd: c_int, into: *mut c_void, bytes: size_t, flags: c_int) -> ssize_t {
+    // SAFETY: the caller's promise about `into`; no address is asked for.
+    size(unsafe { syscall(libc::SYS_recvfrom, fd, into, bytes, flags, 0usize, 0usize) })
+}
+
 #[inline]
 pub unsafe fn pread(fd: c_int, into: *mut u8, bytes: size_t, offset: off_t) -> ssize_t {
     // SAFETY: the caller's promise about `into`.

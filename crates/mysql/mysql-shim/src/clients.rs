@@ -3,13 +3,14 @@
 
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Once};
 
 use interpose::{export, raw};
 use libc::{size_t, sockaddr, sockaddr_in, socklen_t, ssize_t, syscall};
 
 use crate::descriptors::{self, Client, Kind};
+use crate::handoff;
 use crate::sessions::{self, drain};
 use crate::shim::{self, Shim};
 use crate::support::{Outcome, outcome, to_c};
@@ -28,22 +29,27 @@ unsafe fn reply(fd: c_int, from: *const c_void, length: size_t, flags: c_int) ->
     unsafe { raw::send(fd, from, length, flags) }
 }
 
-fn note_read(fd: c_int) {
-    let is_replica = shim::get().is_some_and(|shim| shim.setup.is_replica);
-    if is_replica && matches!(descriptors::get(fd), Some((_, Kind::Client(_)))) {
-        drain::on_read(fd);
-    }
-}
-
 unsafe fn receive(fd: c_int, into: *mut c_void, length: size_t, flags: c_int) -> ssize_t {
-    note_read(fd);
+    if let Some((shim, Kind::Client(client))) = descriptors::get(fd) {
+        if !client.has_spoken.load(Relaxed)
+            && let Err(errno) = handoff::before_login(fd, &client, flags)
+        {
+            return to_c(Err(errno));
+        }
+        if shim.setup.is_replica {
+            drain::on_read(fd);
+        }
+    }
     // SAFETY: the caller's promise about `into`.
-    unsafe { syscall(libc::SYS_recvfrom, fd, into, length, flags, 0usize, 0usize) as ssize_t }
+    unsafe { raw::recv(fd, into, length, flags) }
 }
 
 /// TLS libraries use `read` instead of `recv`.
 unsafe fn read_any(fd: c_int, into: *mut u8, length: size_t) -> ssize_t {
-    note_read(fd);
+    let is_replica = shim::get().is_some_and(|shim| shim.setup.is_replica);
+    if is_replica && matches!(descriptors::get(fd), Some((_, Kind::Client(_)))) {
+        drain::on_read(fd);
+    }
     // SAFETY: the caller's promise about `into`.
     unsafe { raw::read(fd, into, length) }
 }

@@ -1,8 +1,9 @@
 //! What each open descriptor refers to.
 
 use std::ffi::c_int;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use crate::shim::{self, Shim};
 use crate::space::Space;
@@ -20,9 +21,13 @@ pub enum Kind {
     Listener,
 }
 
-/// What a replica's server knows of a client's socket.
+/// What is known of a client's socket.
 #[derive(Default)]
 pub struct Client {
+    /// The first bytes have arrived, so no router's offer can follow.
+    pub has_spoken: AtomicBool,
+    /// The connection on which a router has offered it. Its end tells the router that the session is over.
+    pub router: OnceLock<OwnedFd>,
     /// The uptime since which it has neither a statement running nor a snapshot.
     pub idle_since: AtomicU64,
     pub is_in_transaction: AtomicBool,
@@ -65,7 +70,10 @@ pub fn set(fd: c_int, kind: Option<Kind>) {
     if kinds.len() <= index {
         kinds.resize(index + 1, None);
     }
-    kinds[index] = kind;
+    let replaced = std::mem::replace(&mut kinds[index], kind);
+    // It may own a descriptor, and closing that leads back here.
+    drop(kinds);
+    drop(replaced);
 }
 
 /// None of the sockets is closed meanwhile.

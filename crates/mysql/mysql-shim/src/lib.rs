@@ -4,7 +4,7 @@
 //!
 //! Reading order: `support`, `shim` (the process's state), `stream` (events and durability), `log` (InnoDB's redo),
 //! `space` and `cache` (tablespace files), `paths` and `descriptors` (what a call refers to), `server` (MariaDB's inside),
-//! `aurora` and `sessions` (what happens there), and then the exported names: `names`, `io` and `clients`.
+//! `aurora` and `sessions` (what happens there), `handoff` (a router's clients), and then the exported names: `names`, `io` and `clients`.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
 
@@ -12,6 +12,7 @@ mod aurora;
 mod cache;
 mod clients;
 mod descriptors;
+mod handoff;
 mod io;
 mod log;
 mod names;

@@ -11,26 +11,31 @@
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+#[doc(inline)]
+pub use ipc::handoff::{COMMIT, socket_name};
+use ipc::handoff::{DECLINED, OFFER_BYTES, Offer, PROCEED};
+
 use crate::messages::Messages;
 use crate::startup::{CancelKey, TLS_ALERT, TLS_HANDSHAKE};
 
 /// Length of a preamble.
-pub const PREAMBLE_BYTES: usize = 40;
+pub const PREAMBLE_BYTES: usize = OFFER_BYTES;
 /// Length of a note.
 pub const NOTE_BYTES: usize = 9;
 /// Length of an address.
 pub const ADDRESS_BYTES: usize = 18;
-/// The router's answer to [`Note::Proceed`] in a handoff: from now on the client's socket is the server's.
-pub const COMMIT: u8 = b'c';
 /// The daemon's answer, inside TLS, to an address that it accepts.
 pub const ACCEPTED: u8 = 1;
 
 /// Below an instance's shared directory: where a replica's backends lend their clients to write forwarding.
 pub const FORWARDING_SOCKET: &[u8] = b"/forward.sock";
 
-const CLAIM: u32 = u32::from_be_bytes(*b"SF\0\x01");
-const HANDOFF: u32 = u32::from_be_bytes(*b"SF\0\x02");
-const SOCKET_PREFIX: &[u8; 15] = b"sixfold-router-";
+/// A claim has the shape of an offer, with another code and nothing else.
+const CLAIM: [u8; PREAMBLE_BYTES] = {
+    let mut bytes = [0; PREAMBLE_BYTES];
+    bytes.split_at_mut(8).0.copy_from_slice(b"\0\0\0\x28SF\0\x01");
+    bytes
+};
 
 /// A router's request. A claim, if there is one, comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,43 +55,20 @@ impl Preamble {
     /// The bytes to send.
     #[must_use]
     pub fn encode(self) -> [u8; PREAMBLE_BYTES] {
-        let (code, name, token) = match self {
-            Preamble::Claim => (CLAIM, 0, 0),
-            Preamble::Handoff { name, token } => (HANDOFF, name, token),
-        };
-        let mut bytes = [0; PREAMBLE_BYTES];
-        bytes[..4].copy_from_slice(&(PREAMBLE_BYTES as u32).to_be_bytes());
-        bytes[4..8].copy_from_slice(&code.to_be_bytes());
-        bytes[8..24].copy_from_slice(&name.to_be_bytes());
-        bytes[24..].copy_from_slice(&token.to_be_bytes());
-        bytes
+        match self {
+            Preamble::Claim => CLAIM,
+            Preamble::Handoff { name, token } => Offer { name, token }.encode(),
+        }
     }
 
     /// The preamble at the start of `bytes`, if a whole one is there.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Preamble> {
-        let (length, rest) = bytes.split_first_chunk()?;
-        let (code, rest) = rest.split_first_chunk()?;
-        let (name, rest) = rest.split_first_chunk()?;
-        let (name, token) = (u128::from_be_bytes(*name), u128::from_be_bytes(*rest.first_chunk()?));
-        match (u32::from_be_bytes(*length) as usize, u32::from_be_bytes(*code)) {
-            (PREAMBLE_BYTES, CLAIM) if name == 0 && token == 0 => Some(Preamble::Claim),
-            (PREAMBLE_BYTES, HANDOFF) => Some(Preamble::Handoff { name, token }),
-            _ => None,
+        if bytes.starts_with(&CLAIM) {
+            return Some(Preamble::Claim);
         }
+        Offer::decode(bytes).map(|Offer { name, token }| Preamble::Handoff { name, token })
     }
-}
-
-/// The abstract Unix socket of a handoff. The prefix keeps a caller from sending a server to any other socket.
-#[must_use]
-pub fn socket_name(name: u128) -> [u8; 47] {
-    let mut bytes = [0; 47];
-    let (prefix, digits) = bytes.split_at_mut(SOCKET_PREFIX.len());
-    prefix.copy_from_slice(SOCKET_PREFIX);
-    for (at, digit) in digits.iter_mut().rev().enumerate() {
-        *digit = b"0123456789abcdef"[(name >> (4 * at)) as usize & 15];
-    }
-    bytes
 }
 
 /// What a server tells a router.
@@ -113,8 +95,8 @@ impl Note {
     #[must_use]
     pub fn encode(self) -> [u8; NOTE_BYTES] {
         let (kind, value) = match self {
-            Note::Proceed => (b'p', 0),
-            Note::Declined => (b'r', 0),
+            Note::Proceed => return PROCEED,
+            Note::Declined => return DECLINED,
             Note::NotNow => (b'n', 0),
             Note::Key(key) => (b'k', u64::from(key.process) << 32 | u64::from(key.secret)),
             Note::Boundary(at) => (b'b', at.into()),

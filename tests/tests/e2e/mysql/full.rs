@@ -443,6 +443,15 @@ fn replicas_work_with_the_performance_schema_and_a_thread_pool() -> Result<()> {
         .try_for_each(|series| super::replicas::check(&[&options[..], &[series]].concat()))
 }
 
+/// A pool watches each socket with epoll, and 11.8 is another build.
+#[test]
+fn a_thread_pool_and_mariadb_11_take_a_routers_sockets() -> Result<()> {
+    let pool = "--set=thread_handling=pool-of-threads";
+    super::handoff::check(&[pool])?;
+    super::handoff::check(&["--engine-version=11.8", pool])?;
+    super::handoff::check(&["--engine-version=11.8"])
+}
+
 #[test]
 fn myloader_loads_views_and_replicas_get_its_unlogged_rows() -> Result<()> {
     let Some(cluster) = up(&["--replicas=1"], &[])?.filter(|_| has("/usr/bin/myloader")) else {

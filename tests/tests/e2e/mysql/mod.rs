@@ -2,6 +2,7 @@
 
 mod differential;
 mod full;
+mod handoff;
 pub(crate) mod harness;
 mod imports;
 mod migration;

@@ -9,7 +9,7 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use pgwire::messages::fatal;
 use pgwire::routed::{COMMIT, Note, PREAMBLE_BYTES, Preamble, socket_name};
 use registry::ServerAt;
-use router::{Router, RouterOptions};
+use router::{Protocol, Router, RouterOptions};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
 use crate::fake::{Client, PATIENCE, Server, message, packet, router_with, servers};
@@ -26,7 +26,12 @@ fn start() -> Vec<u8> {
 
 impl Setup {
     fn new() -> Setup {
+        Setup::speaking(Protocol::Postgres)
+    }
+
+    fn speaking(protocol: Protocol) -> Setup {
         let mut options = RouterOptions::default();
+        options.protocol = protocol;
         options.handoff = true;
         let router = router_with(PATIENCE, 10, &options);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -134,6 +139,73 @@ fn a_server_that_does_not_take_the_socket_gets_the_bytes() {
     setup.offer().0.send(&fatal("0A000", "unsupported frontend protocol", ""));
     forwarded(&mut client, setup.accept());
     forwarded(&mut setup.client(), setup.accept());
+}
+
+/// The router reads only a greeting's length and first byte.
+fn greeting(number: u8) -> Vec<u8> {
+    mywire::packet::encode(0, &[10, number])
+}
+
+impl Setup {
+    fn greet(&self, number: u8) -> Client {
+        let mut line = self.accept();
+        line.send(&greeting(number));
+        line
+    }
+}
+
+#[test]
+fn a_server_that_speaks_first_is_offered_the_socket_in_place_of_the_login() {
+    let setup = Setup::speaking(Protocol::Mysql);
+    let handed = || {
+        let mut client = Client::connect(setup.router.addresses()[0]);
+        let mut line = setup.greet(1);
+        let Some(Preamble::Handoff { name, token }) = Preamble::decode(&line.read(PREAMBLE_BYTES))
+        else {
+            panic!("no offer");
+        };
+        let mut socket = Client(fetch(name, token).expect("the socket"));
+        line.send(&Note::Proceed.encode());
+        assert_eq!(line.read(1), [COMMIT]);
+        assert_eq!(client.read(greeting(1).len()), greeting(1));
+        socket.0.set_nonblocking(false).expect("open");
+        client.send(b"login");
+        assert_eq!(socket.read(5), b"login");
+        (client, socket, line)
+    };
+    let (mut client, socket, line) = handed();
+    drop((socket, line));
+    client.end();
+    // The former writer still holds the socket.
+    let (mut client, mut socket, _line) = handed();
+    setup.router.known().tell(servers(2, Some(Server::start(2).at()), &[]));
+    client.end();
+    assert!(socket.0.write_all(b"late").is_err(), "the server can still answer");
+}
+
+#[test]
+fn a_client_gets_the_greeting_of_the_connection_that_forwards_it() {
+    let setup = Setup::speaking(Protocol::Mysql);
+    let connect = || Client::connect(setup.router.addresses()[0]);
+    let forwarded = |mut client: Client, mut server: Client, number| {
+        assert_eq!(client.read(greeting(number).len()), greeting(number));
+        client.send(b"login");
+        assert_eq!(server.read(5), b"login");
+    };
+    let (client, mut line) = (connect(), setup.greet(1));
+    line.read(PREAMBLE_BYTES);
+    line.send(&Note::Declined.encode());
+    forwarded(client, line, 1);
+    // A server without a free connection.
+    let refusal = mywire::packet::ServerError { code: 1040, message: "full".to_owned() };
+    let mut client = connect();
+    setup.accept().send(&refusal.instead_of_greeting());
+    assert_eq!(client.read(refusal.instead_of_greeting().len()), refusal.instead_of_greeting());
+    // An older server resets the connection, and gets no second offer.
+    let client = connect();
+    setup.greet(2).read(4);
+    forwarded(client, setup.greet(3), 3);
+    forwarded(connect(), setup.greet(4), 4);
 }
 
 #[test]

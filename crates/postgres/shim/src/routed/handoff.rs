@@ -5,8 +5,9 @@ use std::ffi::c_int;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 
-use pgwire::routed::{COMMIT, Note, Reporter, socket_name};
-use seam::{descriptor, socket, sys};
+use ipc::handoff::Offer;
+use pgwire::routed::{COMMIT, Note, Reporter};
+use seam::{socket, sys};
 
 use super::{STEP_SECONDS, leave, tell, wait_readable};
 use crate::{process, raw};
@@ -19,7 +20,8 @@ static REPORTER: Mutex<Option<Reporter>> = Mutex::new(None);
 
 /// Puts the client's socket in the place of the router's connection `fd`, or leaves the session on that connection.
 pub(super) fn take(fd: c_int, name: u128, token: u128) {
-    let Ok(client) = fetch(name, token) else {
+    let offer = Offer { name, token };
+    let Ok(client) = offer.fetch(|router| wait_readable(router, STEP_SECONDS)) else {
         return tell(fd, Note::Declined).unwrap_or_else(|_| leave(fd));
     };
     // Until the router commits, it may give the client to another server.
@@ -35,19 +37,6 @@ pub(super) fn take(fd: c_int, name: u128, token: u128) {
     sys::close(client);
     ROUTER.store(router, SeqCst);
     CLIENT.store(fd, SeqCst);
-}
-
-fn fetch(name: u128, token: u128) -> Result<c_int, i32> {
-    let router = socket::connect_abstract(&socket_name(name))?;
-    let client =
-        socket::send(router, &token.to_be_bytes(), false).and_then(|()| {
-            match wait_readable(router, STEP_SECONDS) {
-                true => descriptor::receive(router),
-                false => Err(libc::ETIMEDOUT),
-            }
-        });
-    sys::close(router);
-    client
 }
 
 /// Whether sends on `fd` must go through [`send`].
