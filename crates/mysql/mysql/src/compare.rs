@@ -140,7 +140,11 @@ impl Column {
                 format!("IF({name} < {END_OF_HISTORY}, {name}, 'current')")
             }
             _ if self.is("float double") => format!("CAST({name} AS DOUBLE)"),
-            _ if self.is("enum set bit year") => format!("CAST({name} AS UNSIGNED)"),
+            // A dump can change a member's text.
+            _ if self.is("enum set") => {
+                format!("CONCAT(CAST({name} AS UNSIGNED), ':', MD5({name}))")
+            }
+            _ if self.is("bit year") => format!("CAST({name} AS UNSIGNED)"),
             _ if self.is_short_string() => format!("CONCAT(LENGTH({name}), ':', BINARY {name})"),
             _ if self.is_number() || self.is("date datetime timestamp time") => name.clone(),
             _ => format!("MD5({name})"),

@@ -26,18 +26,32 @@ const BEFORE: &str = "CREATE DATABASE known; USE known; SET sql_mode = '', time_
     INSERT INTO large SELECT ELT(seq % 3 + 1, 'é', 'E', 'z'), 18446744073709551615 - seq, 0 FROM seq_1_to_41000;
     CREATE TABLE tokens (id INT PRIMARY KEY); INSERT INTO tokens VALUES (1), (2); CREATE TABLE unlogged LIKE tokens;
     INSERT INTO unlogged VALUES (1), (2); CREATE TABLE keyless ENGINE = MyISAM SELECT id FROM tokens;
-    CREATE TABLE indexed (id INT PRIMARY KEY, n INT, KEY (n)); CREATE TABLE defaulted LIKE indexed; CREATE TABLE referring LIKE indexed;
     CREATE TABLE unchanged (id INT AUTO_INCREMENT PRIMARY KEY, at TIMESTAMP DEFAULT '2026-01-01', f FLOAT DEFAULT 0.1, b BIT(3) DEFAULT 5,
         s VARCHAR(9) CHARSET latin1 DEFAULT 'é', j JSON, l TEXT, u UUID DEFAULT UUID(), p POINT NOT NULL, SPATIAL (p), FULLTEXT (l), UNIQUE (l)) ENGINE = MyISAM;
     CREATE TRIGGER noted BEFORE INSERT ON tokens FOR EACH ROW SET NEW.id = NEW.id + 100;
+    CREATE TABLE faces (id INT AUTO_INCREMENT PRIMARY KEY, a VARCHAR(2) NOT NULL DEFAULT '😀?', b CHAR(1) CHARSET utf16 DEFAULT '😁') CHARSET utf8mb4;
+    CREATE TABLE moods LIKE faces; ALTER TABLE moods ADD e ENUM('😀'); CREATE VIEW shown AS SELECT * FROM moods; CREATE TABLE copied LIKE faces;
+    INSERT INTO faces () VALUES (); INSERT INTO copied () VALUES ();
     CREATE TABLE minimal (id INT PRIMARY KEY, a INT, b INT DEFAULT 0); INSERT INTO minimal VALUES (1, 1, 1)";
 /// Each of these is in the log, and replays differently. The update stops replication.
 const LOGGED: &str = "USE known; ALTER TABLE tokens ADD token CHAR(36) NOT NULL DEFAULT UUID();
     ALTER TABLE keyless ADD token CHAR(36) DEFAULT UUID(); UPDATE keyless SET id = 3 WHERE id = 2;
+    BEGIN; INSERT INTO faces () VALUES (), (); ROLLBACK; ALTER TABLE copied ADD token CHAR(36) DEFAULT UUID();
     SET binlog_row_image = MINIMAL; REPLACE INTO minimal (id, a) VALUES (1, 2)";
 const UNLOGGED: &str = "USE known; SET sql_log_bin = 0; DELETE FROM unlogged WHERE id = 1; DROP TABLE enums;
-    ALTER TABLE indexed ADD UNIQUE (n); ALTER TABLE defaulted ALTER n SET DEFAULT 1; ALTER TABLE referring ADD FOREIGN KEY (n) REFERENCES indexed (id);
     UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1; CREATE TABLE hidden SELECT 1 AS n; CREATE VIEW unseen AS SELECT 1";
+/// Unlogged changes that leave all rows equal. Each gets a table of its own.
+const REDEFINED: [&str; 9] = [
+    "ADD UNIQUE (n)",
+    "ALTER n SET DEFAULT 1",
+    "ADD FOREIGN KEY (n) REFERENCES known.redefined0 (id)",
+    "MODIFY id INT AUTO_INCREMENT",
+    "MODIFY e ENUM('a') COLLATE latin1_bin",
+    "MODIFY e ENUM('a', 'b') CHARSET latin1",
+    "DROP KEY s, ADD KEY s (s(5))",
+    "MODIFY v INT AS (2 * n) VIRTUAL",
+    "PARTITION BY KEY (id) PARTITIONS 2",
+];
 
 struct Import<'a> {
     cluster: &'a Cluster,
@@ -123,8 +137,20 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
     let checked = import.command(&["--check"]).output()?;
     let said = String::from_utf8_lossy(&checked.stderr);
     ensure!(said.contains("generated columns") && said.contains("`known`.`days`"), "{said}");
+    ensure!(
+        said.contains("fails the import: `known`.`moods`.`a`, `known`.`moods`.`e`\n"),
+        "{said}"
+    );
+    let redefined = (0..REDEFINED.len()).map(|number| format!("`known`.`redefined{number}`"));
+    for table in redefined.clone() {
+        let columns = "id INT PRIMARY KEY, n INT, e ENUM('a') CHARSET latin1, s CHAR(9), v INT AS (n) VIRTUAL, KEY (n), KEY (s(3))";
+        connect(port)?.query(&format!("CREATE TABLE {table} ({columns})"))?;
+    }
     import.follow()?;
     import.wait_for("caught up and compared")?;
+    for (table, change) in redefined.clone().zip(REDEFINED) {
+        connect(port)?.query(&format!("SET sql_log_bin = 0; ALTER TABLE {table} {change}"))?;
+    }
     connect(port)?.query(LOGGED)?;
     connect(port)?.query(UNLOGGED)?;
     let refused = import.cut_over(&[]).err().context("a view is missing")?;
@@ -132,25 +158,20 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
         refused.to_string().contains("differs from the source in view known.unseen"),
         "{refused}"
     );
+    connect(port)?.query("SET sql_log_bin = 0; INSERT INTO known.moods (e) VALUES (1)")?;
+    let refused = import.cut_over(&["--compare-again"]).err().context("a member's text is lost")?;
+    ensure!(refused.to_string().contains("`moods` differs from the source's in `e`"), "{refused}");
+    connect(port)?.query("DROP VIEW known.shown; DROP TABLE known.moods")?;
     connect(port)?.query("SET sql_log_bin = 0; DROP VIEW known.unseen; FLUSH BINARY LOGS")?;
     let comparison = import.cut_over(&["--compare-again"])?;
     import.ensure_equal()?;
-    let repaired = [
-        "defaulted",
-        "enums",
-        "hidden",
-        "indexed",
-        "keyless",
-        "large",
-        "minimal",
-        "referring",
-        "tokens",
-        "unlogged",
-    ];
+    let repaired =
+        ["copied", "enums", "hidden", "keyless", "large", "minimal", "moods", "tokens", "unlogged"];
+    let mut repaired = repaired.map(|name| format!("`known`.`{name}`")).to_vec();
+    repaired.extend(redefined);
+    repaired.sort();
     ensure!(
-        comparison["kind"] == "writes_stopped"
-            && comparison["repaired"]
-                == Value::from(repaired.map(|name| format!("`known`.`{name}`")).to_vec()),
+        comparison["kind"] == "writes_stopped" && comparison["repaired"] == Value::from(repaired),
         "{comparison}"
     );
     let mut root = connect(import.cluster.writer_port())?;
@@ -160,11 +181,36 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
             "INSERT INTO known.tokens (id) VALUES (5); SELECT MAX(id) FROM known.tokens"
         )? == "105"
     );
+    for (table, id) in [("faces", 4), ("copied", 2)] {
+        let insert = format!(
+            "INSERT INTO known.{table} () VALUES () RETURNING CONCAT_WS(' ', id, HEX(a), HEX(b))"
+        );
+        let row = value(&mut root, &insert)?;
+        ensure!(row == format!("{id} F09F98803F D83DDE01"), "{table}: {row}");
+    }
     let left = "SELECT (SELECT COUNT(*) FROM mysql.user WHERE user LIKE 'sixfold%') + COUNT(*) \
                 FROM information_schema.tables WHERE table_name LIKE 'sixfold%'";
     ensure!(value(&mut root, left)? == "0", "the import has left something behind");
     connect(port)?.query("DROP DATABASE known")?;
     Ok(())
+}
+
+/// 11.8 computes the column again when it replays a row, and the source logs a value that a `REPLACE` has not stored.
+fn check_replayed_days(import: &mut Import<'_>) -> Result<()> {
+    let mut source = connect(import.source)?;
+    source.query(
+        "CREATE DATABASE known; USE known; CREATE TABLE days (id INT PRIMARY KEY, at TIMESTAMP, day DATE AS (DATE(at)) STORED)",
+    )?;
+    import.follow()?;
+    import.wait_for("caught up and compared")?;
+    source.query(
+        "SET time_zone = '+13:00'; INSERT INTO days (id, at) VALUES (1, '2026-03-02 00:30:00'); \
+         SET time_zone = '-12:00'; INSERT INTO days (id, at) VALUES (2, '2026-03-02 23:30:00'); \
+         REPLACE INTO days (id, at) VALUES (1, '2026-03-01 00:00:00')",
+    )?;
+    import.cut_over(&[])?;
+    import.ensure_equal()?;
+    Ok(source.query("DROP DATABASE known").map(drop)?)
 }
 
 fn check_random(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
@@ -211,6 +257,7 @@ pub(super) fn check((from, to): (&str, &str), count: u64) -> Result<()> {
         follower: None,
     };
     check_known(&mut import)?;
+    check_replayed_days(&mut import)?;
     Vec::from_iter(seeds(count))
         .chunks(SEEDS_PER_IMPORT)
         .try_for_each(|seeds| check_random(&mut import, seeds))

@@ -5,6 +5,7 @@ use engine::migration::Inspection;
 use mysql::compare::{Origin, Sql, Table, TableName, fields, quoted};
 use registry::EngineVersion;
 
+use super::defaults;
 use super::remote::Remote;
 
 /// Earlier series have other privileges.
@@ -210,9 +211,14 @@ fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
             listed(&tables(remote, VERSIONED_CHILD)?),
         ),
         (
-            "these tables store generated columns, which are computed again; the import fails for one whose values no \
+            "these tables store generated columns, which are computed again and, if rows change, compared again in the cutover; the import fails for one whose values no \
              time zone gives under the source's settings",
             listed(&tables(remote, RECOMPUTED)?),
+        ),
+        (
+            "the source shows a `?` in the default or the members of these columns; if that stands for a character such as an \
+             emoji, the copy gets the question mark, and a row with such a member fails the import",
+            listed(&defaults::unknown(remote)?),
         ),
         (
             "these tables become InnoDB, and writes to them wait until they are copied",

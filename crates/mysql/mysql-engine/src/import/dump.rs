@@ -10,6 +10,7 @@ use mysql::programs::Programs;
 use mywire::identifier;
 
 use super::checks::{self, USER_TABLES};
+use super::defaults;
 use super::remote::{Address, Remote, Running};
 use super::rows::{self, Load};
 
@@ -77,6 +78,7 @@ pub(super) fn copy(
     let from = (address, programs);
     dump(from, SYSTEM.split(' '), load)?;
     dump(from, SCHEMA.split(' '), load)?;
+    defaults::restore(&mut remote, None, load)?;
     let position = rows::copy_all(&mut remote, Remote::connect(address, programs)?, load)?;
     dump(from, TRIGGERS.split(' '), load)?;
     ensure!(
@@ -101,7 +103,7 @@ pub(super) fn copy(
 pub(super) fn table(
     from: (&Address, &Programs),
     source: &mut Remote,
-    (database, table): &TableName,
+    full_name @ (database, table): &TableName,
     load: Load<'_>,
     fill: impl FnOnce(&mut Remote, Load<'_>) -> Result<()>,
 ) -> Result<()> {
@@ -112,6 +114,7 @@ pub(super) fn table(
             .as_bytes(),
     )?;
     dump(from, ["--no-data", "--skip-triggers", "--", database, table], load)?;
+    defaults::restore(source, Some(full_name), load)?;
     fill(source, load)?;
     dump(from, ["--no-data", "--no-create-info", "--", database, table], load)
 }

@@ -1,9 +1,10 @@
 //! Imports a running MariaDB: a copy into an instance on a scratch volume, which then replicates from it.
 //!
-//! Reading order: `remote`, `checks`, `rows`, `dump`, `replication`, `compare`, here.
+//! Reading order: `remote`, `checks`, `rows`, `defaults`, `dump`, `replication`, `compare`, here.
 
 mod checks;
 mod compare;
+mod defaults;
 mod dump;
 mod remote;
 mod replication;

@@ -55,6 +55,17 @@ fn zoned(table: &Table) -> Vec<(&Column, &str)> {
     formulas.filter(|(_, formula)| reads_time(formula)).collect()
 }
 
+/// Whether a stored generated column may have a value that another session would not compute.
+pub(super) fn depends_on_session(table: &Table) -> bool {
+    let uses_settings = |column: &Column| match &column.origin {
+        Origin::Stored(formula) => {
+            ["/", "week", "name(", "format("].iter().any(|part| formula.contains(part))
+        }
+        _ => false,
+    };
+    !zoned(table).is_empty() || table.columns.iter().any(uses_settings)
+}
+
 fn list<'a>(columns: impl Iterator<Item = &'a &'a Column>) -> String {
     columns.map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
 }

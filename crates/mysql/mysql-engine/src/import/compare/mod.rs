@@ -200,6 +200,7 @@ impl Comparer<'_> {
         )?;
         plan.copied_again.extend(surplus);
         objects::compare(self.source, &mut local)?;
+        objects::raise_counters(self.source, &mut local)?;
         self.source.rows("COMMIT")?;
         Ok(Compared {
             tables: plan.tables.len(),

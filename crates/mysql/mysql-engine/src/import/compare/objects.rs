@@ -1,11 +1,11 @@
-//! Compares what is not a table, once the source's writes have stopped.
+//! Compares what is neither a table's rows nor its definition, once the source's writes have stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use mysql::compare::{Sql, TableName, quoted};
+use mysql::compare::{Sql, TableName, fields, quoted};
 
-use crate::import::checks::{self, listed};
+use crate::import::checks::{self, USER_TABLES, listed};
 
 /// The text of a view or a trigger depends on the series.
 const OBJECTS: [&str; 5] = [
@@ -33,6 +33,32 @@ pub(super) fn drop_surplus(
         ))?;
     }
     Ok(surplus)
+}
+
+/// Keeps the copy from giving out an `AUTO_INCREMENT` number that the source has used. The log lacks those of rows that
+/// were rolled back.
+pub(super) fn raise_counters(source: &mut dyn Sql, local: &mut dyn Sql) -> Result<()> {
+    let ours = counters(local)?;
+    for (name, next) in counters(source)? {
+        if ours.get(&name).is_some_and(|own| *own < next) {
+            local.rows(&format!(
+                "SET sql_log_bin = 0; ALTER TABLE {} AUTO_INCREMENT = {next}",
+                quoted(&name)
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+fn counters(server: &mut dyn Sql) -> Result<BTreeMap<TableName, u64>> {
+    let sql = format!(
+        "SELECT table_schema, table_name, auto_increment {USER_TABLES} AND auto_increment IS NOT NULL"
+    );
+    let parse = |row| {
+        let [database, table, next] = fields(row)?;
+        Ok(((database, table), next.parse()?))
+    };
+    server.rows(&sql)?.into_iter().map(parse).collect()
 }
 
 pub(super) fn compare(source: &mut dyn Sql, local: &mut dyn Sql) -> Result<()> {

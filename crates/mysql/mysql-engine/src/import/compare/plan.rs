@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::log::Findings;
 use crate::import::checks::USER_TABLES;
 use crate::import::remote::Place;
+use crate::import::rows;
 
 const TABLE: &str = "mysql.sixfold_import";
 const CASCADES: &str = "SELECT unique_constraint_schema, referenced_table_name, constraint_schema, table_name \
@@ -27,6 +28,9 @@ pub(super) struct Entry {
     pub is_innodb: bool,
     pub is_sequence: bool,
     is_versioned: bool,
+    /// Whether it has stored generated columns for which a server may log or replay other values than it has.
+    #[serde(default)]
+    depends_on_session: bool,
     pub bytes: u64,
     /// The tables that its foreign keys' actions change.
     children: Vec<TableName>,
@@ -44,6 +48,7 @@ pub(super) struct Entry {
 impl Entry {
     /// A key is of no use under another definition.
     pub fn note_definition(&mut self, table: &Table) {
+        self.depends_on_session = rows::depends_on_session(table);
         let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one(format!("{table:?}"));
         if std::mem::replace(&mut self.definition, digest) != digest {
             self.after = None;
@@ -187,7 +192,11 @@ impl Plan {
             let gets_history = has(Risk::PartialRow)
                 || has(Risk::Cascade) && targets.contains(&entry.name)
                 || has(Risk::OwnCascade) && entry.children.contains(&entry.name);
-            gets_history || changes.inexact.contains(&entry.name) || found.may_name(&entry.name)
+            let is_recomputed = entry.depends_on_session && changes.tables.contains(&entry.name);
+            gets_history
+                || is_recomputed
+                || changes.inexact.contains(&entry.name)
+                || found.may_name(&entry.name)
         };
         self.suspect(Vec::from_iter(
             self.tables.iter().filter(is_suspect).map(|entry| entry.name.clone()),

@@ -14,13 +14,25 @@ use crate::import::rows::{self, BEFORE_LOADING};
 
 pub(super) const CHUNK_ROWS: u64 = 20_000;
 /// The parts of a definition that depend on neither engine nor series: a view, its fields and a condition for its rows.
-const DEFINITION: [(&str, &str, &str); 3] = [
+const DEFINITION: [(&str, &str, &str); 4] = [
     (
         "columns",
-        "column_name, is_nullable, column_default, character_maximum_length, numeric_precision, numeric_scale",
+        // A type may end with a comment on its storage format, and 10.5 calls utf8mb3 utf8.
+        "column_name, SUBSTRING_INDEX(column_type, ' /*', 1), REPLACE(collation_name, 'utf8mb3', 'utf8'), \
+         is_nullable, column_default, extra, generation_expression",
         "TRUE",
     ),
-    ("statistics", "index_name, non_unique, seq_in_index, column_name", "column_name <> 'row_end'"),
+    (
+        "statistics",
+        "index_name, non_unique, seq_in_index, column_name, sub_part",
+        "column_name <> 'row_end'",
+    ),
+    (
+        "partitions",
+        "partition_name, subpartition_name, partition_method, partition_expression, partition_description",
+        // The server adds partitions for history by itself.
+        "partition_method <> 'SYSTEM_TIME'",
+    ),
     (
         "key_column_usage",
         "column_name, referenced_table_name, referenced_column_name",
@@ -45,7 +57,7 @@ impl Pair<'_> {
         Ok(session)
     }
 
-    /// Whether the copy has a table with the same columns, defaults, indexes and foreign keys.
+    /// Whether the copy has a table with the same columns, defaults, indexes, partitions and foreign keys.
     pub fn has_definition(&mut self, table: &Table) -> Result<bool> {
         let ours = Table::describe(&mut self.local()?, &table.name)?;
         if ours.is_none_or(|ours| ours.shape() != table.shape()) {
@@ -138,7 +150,8 @@ impl Pair<'_> {
         }
         Err(anyhow!(Lasting(format!(
             "table {name} differs from the source's in {}, also after it was copied again. If that is a generated column, \
-             recompute it on the source with ALTER TABLE {name} FORCE, ALGORITHM = COPY. Then run this command again",
+             recompute it on the source with ALTER TABLE {name} FORCE, ALGORITHM = COPY. If it is an ENUM or a SET with an emoji, \
+             make it a VARCHAR there. Then run this command again",
             columns.join(", ")
         ))))
     }

@@ -1,0 +1,74 @@
+//! Defaults that a dump loses. `SHOW CREATE TABLE` and `information_schema` print `?` for a character beyond three bytes
+//! of UTF-8, but `DEFAULT()` gives the real value.
+
+use anyhow::Result;
+use mysql::compare::{Sql, TableName, fields, quoted};
+use mywire::{identifier, quote};
+
+/// The users' columns that can hold such a character.
+const WIDE_COLUMNS: &str = "SELECT table_schema, table_name, column_name FROM information_schema.columns \
+    WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') \
+    AND character_set_name RLIKE 'mb4|utf16|utf32'";
+/// The columns of a view have defaults too.
+const IN_TABLE: &str = "(table_schema, table_name) NOT IN \
+    (SELECT table_schema, table_name FROM information_schema.views)";
+
+/// A column whose default is shown with a question mark.
+struct Doubtful {
+    table: TableName,
+    column: String,
+    /// In hexadecimal digits. An empty table does not tell that of a `NOT NULL` column.
+    value: Option<String>,
+}
+
+fn doubtful(source: &mut dyn Sql, condition: &str) -> Result<Vec<Doubtful>> {
+    let found = source.rows(&format!(
+        "{WIDE_COLUMNS} AND data_type LIKE '%char' AND column_default LIKE '''%?%' AND {condition}"
+    ))?;
+    let mut all = Vec::new();
+    for row in found {
+        let [database, table, column] = fields(row)?;
+        let (table, column) = ((database, table), identifier(&column));
+        let read = format!(
+            "SELECT HEX(DEFAULT(t.{column})) FROM (SELECT 1) one LEFT JOIN {} t ON TRUE LIMIT 1",
+            quoted(&table)
+        );
+        let is_hex = |value: &String| value.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let value = source.rows(&read)?.concat().pop().filter(is_hex);
+        all.push(Doubtful { table, column, value });
+    }
+    Ok(all)
+}
+
+/// Gives the copy of one table, or of all, the source's defaults.
+pub(super) fn restore(
+    source: &mut dyn Sql,
+    only: Option<&TableName>,
+    load: &mut dyn FnMut(&[u8]) -> Result<()>,
+) -> Result<()> {
+    let condition = only.map_or(IN_TABLE.to_owned(), |(database, table)| {
+        format!("table_schema = {} AND table_name = {}", quote(database), quote(table))
+    });
+    for Doubtful { table, column, value } in doubtful(source, &condition)? {
+        let Some(value) = value else { continue };
+        let alter = format!(
+            "SET NAMES utf8mb4; SET STATEMENT system_versioning_alter_history = KEEP FOR \
+             ALTER TABLE {} ALTER {column} SET DEFAULT X'{value}';",
+            quoted(&table)
+        );
+        load(alter.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// The columns in whose default or members a question mark may stand for another character, even after [`restore`].
+pub(super) fn unknown(source: &mut dyn Sql) -> Result<Vec<String>> {
+    let unread = doubtful(source, IN_TABLE)?.into_iter().filter(|found| found.value.is_none());
+    let mut names: Vec<_> =
+        unread.map(|found| format!("{}.{}", quoted(&found.table), found.column)).collect();
+    for row in source.rows(&format!("{WIDE_COLUMNS} AND column_type LIKE '%?%' AND {IN_TABLE}"))? {
+        let [database, table, column] = fields(row)?;
+        names.push(format!("{}.{}", quoted(&(database, table)), identifier(&column)));
+    }
+    Ok(names)
+}
