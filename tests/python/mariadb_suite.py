@@ -262,7 +262,10 @@ def main() -> None:
             try:
                 outcomes = compare(tests, *servers)
             except pymysql.Error:
-                print((scratch / "cluster/log/writer.log").read_text(errors="replace")[-4000:])
+                log = (scratch / "cluster/log/writer.log").read_text(errors="replace")
+                # A restart follows a crash, and pushes its backtrace out of the log's end.
+                crash = log.find("got signal")
+                print(log[max(crash - 2000, 0) : crash + 6000] if crash >= 0 else log[-4000:])
                 raise
 
     counts = Counter(outcomes.values())
