@@ -17,9 +17,28 @@ const SCHEMA: &str = "CREATE OR REPLACE DATABASE f; USE f; CREATE TABLE loaded (
     CREATE TABLE child (id INT PRIMARY KEY, parent INT REFERENCES parent (id) ON DELETE CASCADE) WITH SYSTEM VERSIONING;
     CREATE TABLE tree (id INT PRIMARY KEY, up INT REFERENCES tree (id) ON DELETE CASCADE) WITH SYSTEM VERSIONING;
     CREATE TABLE referrer (id INT REFERENCES parent (id)); CREATE TABLE another LIKE child;
+    CREATE TABLE days (id INT PRIMARY KEY, at TIMESTAMP, day DATE AS (DATE(at)) STORED, next DATE AS (day + INTERVAL 1 DAY) VIRTUAL, KEY (next));
     INSERT INTO child VALUES (1, 1); INSERT INTO tree VALUES (1, NULL), (2, 1)";
 /// Scripts that stock replication gets wrong, or that look like them, and whether the replica has to move.
-const KNOWN: [(&str, bool); 10] = [
+const KNOWN: [(&str, bool); 15] = [
+    (
+        "SET time_zone = '+09:00'; INSERT INTO days (id, at) VALUES (3, '2026-03-02 01:00:00'), (4, '2026-03-02 01:00:00')",
+        true,
+    ),
+    // Here both times are on the first of March, and the stored day is the second.
+    (
+        "SET time_zone = '+00:00'; REPLACE INTO days (id, at) VALUES (3, '2026-03-01 02:00:00'); \
+         INSERT INTO days (id) VALUES (4) ON DUPLICATE KEY UPDATE at = '2026-03-01 02:00:00'",
+        false,
+    ),
+    ("SET time_zone = '+09:00'; BEGIN; UPDATE days SET at = '2026-03-04 01:00:00'; COMMIT", true),
+    ("SET time_zone = '-07:30'; UPDATE days SET at = '2026-03-05 23:00:00' WHERE id = 3", true),
+    // The replaying thread gets the zone of the DDL.
+    (
+        "SET time_zone = '+09:00'; CREATE TABLE zoned (at TIMESTAMP DEFAULT '2026-03-02 01:00:00'); UPDATE prices SET price = 1; \
+         SET time_zone = '+00:00'; INSERT INTO days (id, at) VALUES (5, '2026-03-02 23:00:00'); UPDATE days SET id = id + 10",
+        false,
+    ),
     ("SET binlog_row_image = MINIMAL; REPLACE INTO prices (id, price) VALUES (1, 80)", false),
     ("UPDATE child SET id = 2", false),
     (
@@ -111,6 +130,7 @@ pub(super) fn check(series: &str) -> Result<()> {
     let mut pair = Pair { writer: connect(port)?, replica };
     pair.writer.query("CREATE DATABASE marks; CREATE TABLE marks.last SELECT 0 AS n")?;
     check_known(&cluster, &mut pair)?;
+    super::generated::check_upserts(&mut connect(port)?)?;
     let (mut failures, mut server, mut moves) = (Vec::new(), pair.compare()?, 0);
     for seed in seeds(rounds(4, 1000)) {
         let mut workload = Workload::new(seed, "f");

@@ -2,6 +2,7 @@
 
 mod differential;
 mod full;
+mod generated;
 mod handoff;
 pub(crate) mod harness;
 mod imports;

@@ -1,6 +1,7 @@
 //! Follows statements through three function pointers of the server. Two are in its instrumentation interface, which it
 //! calls whether or not the performance schema is on: a statement begins, and enters a stage. The third is a method of
 //! the backup lock, which a statement asks for before it writes to a permanent object and before it commits.
+//! Two more in that interface follow tables: one is opened, or is taken from the server's cache.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::sync::OnceLock;
@@ -8,7 +9,7 @@ use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::phase::{self, Phase};
-use super::{bulk_inserts, drain, engines, notes, read_only, refusals, row_images, service};
+use super::{doubts, drain, engines, generated, notes, read_only, refusals, row_images, service};
 use crate::server::commands;
 use crate::server::symbols::{Session, is_series_10, required};
 use crate::shim::{self, Shim};
@@ -18,11 +19,16 @@ type Pointer = *const c_void;
 type OnStage = unsafe extern "C" fn(c_uint, *const c_char, c_int) -> Pointer;
 type OnStatement = unsafe extern "C" fn(Pointer, c_uint, Pointer, Pointer) -> Pointer;
 type OnWrite = unsafe extern "C" fn(Pointer) -> Pointer;
+type OnOpen = unsafe extern "C" fn(Pointer, Pointer) -> Pointer;
+type OnReuse = unsafe extern "C" fn(Pointer, Pointer, Pointer) -> Pointer;
 
 /// The interface is a table of functions. These places are 10.11's; 11.8 has one more function before them.
 const FUNCTIONS: usize = 135;
 const STAGE_AT: usize = 71;
 const STATEMENT_AT: usize = 74;
+/// These are the same in both.
+const OPEN_AT: usize = 19;
+const REUSE_AT: usize = 21;
 /// Stages have no keys without the performance schema, and then get these.
 const OWN_KEYS: c_uint = 1 << 30;
 
@@ -54,6 +60,8 @@ struct Original {
     on_stage: OnStage,
     on_statement: OnStatement,
     on_write: OnWrite,
+    on_open: OnOpen,
+    on_reuse: OnReuse,
     keys: [c_uint; STAGES.len()],
 }
 
@@ -80,6 +88,8 @@ pub fn install() {
                 .cast::<OnStatement>()
                 .replace(on_statement),
             on_write: hook_backup_lock(),
+            on_open: table.add(OPEN_AT).cast::<OnOpen>().replace(on_open),
+            on_reuse: table.add(REUSE_AT).cast::<OnReuse>().replace(on_reuse),
             keys,
         });
         AtomicPtr::from_ptr(interface).store(table, SeqCst);
@@ -162,6 +172,22 @@ unsafe extern "C" fn on_stage(key: c_uint, file: *const c_char, line: c_int) -> 
     unsafe { (original.on_stage)(if key >= OWN_KEYS { 0 } else { key }, file, line) }
 }
 
+unsafe extern "C" fn on_open(share: Pointer, handler: Pointer) -> Pointer {
+    // SAFETY: the server identifies a table by its handler, and its arguments are passed on.
+    unsafe {
+        generated::on_table(handler.expose_provenance());
+        (ORIGINAL.wait().on_open)(share, handler)
+    }
+}
+
+unsafe extern "C" fn on_reuse(share: Pointer, handler: Pointer, state: Pointer) -> Pointer {
+    // SAFETY: as in `on_open`.
+    unsafe {
+        generated::on_table(handler.expose_provenance());
+        (ORIGINAL.wait().on_reuse)(share, handler, state)
+    }
+}
+
 fn enter(stage: Option<Stage>) {
     phase::replace(match (stage, phase::get()) {
         (Some(Stage::EventEnd), _) => Phase::Running,
@@ -174,7 +200,7 @@ fn enter(stage: Option<Stage>) {
     if stage == Stage::OpeningTables {
         if !shim.setup.is_replica && commands::INSERTING.contains(&session.command()) {
             row_images::widen(session);
-            bulk_inserts::on_insert(session);
+            doubts::on_insert(session);
         }
         return;
     }
@@ -182,9 +208,9 @@ fn enter(stage: Option<Stage>) {
     if only
         .is_some_and(|kind| session.has_failed() || commands::ROLLBACK_TO_SAVEPOINT.contains(&kind))
     {
-        bulk_inserts::on_undo(session);
+        doubts::on_undo(session);
     }
-    bulk_inserts::end_statement(session);
+    doubts::end_statement(session);
     row_images::restore(session);
     refusals::end_statement();
     engines::restore(session, only);

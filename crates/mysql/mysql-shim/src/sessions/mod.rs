@@ -1,10 +1,11 @@
-//! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals` and `engines` on every server;
-//! `row_images`, `bulk_inserts` and `notes` on a writer; `read_only`, `positions` and `drain` on a replica. `service` runs the
+//! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals`, `engines` and `generated` on every server;
+//! `row_images`, `doubts` and `notes` on a writer; `read_only`, `positions` and `drain` on a replica. `service` runs the
 //! daemon's own sessions.
 
-mod bulk_inserts;
+mod doubts;
 pub mod drain;
 mod engines;
+mod generated;
 mod hooks;
 pub mod notes;
 pub mod phase;

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use mysql_seam::Note;
 use mywire::sql::tokens;
 
-use super::bulk_inserts;
+use super::doubts;
 use super::phase::{self, Phase};
 use crate::server::commands;
 use crate::server::symbols::{Session, functions};
-use crate::server::variables::{has_unlogged_settings, is_logged};
+use crate::server::variables::{has_unlogged_settings, is_in_transaction, is_logged};
 use crate::shim::{self, Shim};
 
 /// The longest that a finished statement waits for the others, which by then have finished or count as long.
@@ -69,9 +69,16 @@ fn begin(shim: &Shim, session: Session, is_unlogged: bool) {
 pub(super) fn on_write(shim: &Shim, session: Session) {
     let command = session.command();
     let is_definition = phase::get() == Phase::Running && commands::commits_implicitly(command);
-    let commits_doubt = bulk_inserts::is_in_doubt(session) && !commands::DML.contains(&command);
+    let commits_doubt = doubts::is_in_doubt(session) && !commands::DML.contains(&command);
     if is_definition || commits_doubt || XA.contains(&command) || !is_logged(session) {
         begin(shim, session, commits_doubt);
+    }
+}
+
+/// The session is writing a row that would replay with another value.
+pub(super) fn on_unrepeatable_row(shim: &Shim, session: Session) {
+    if doubts::add(session) && !is_in_transaction(session) {
+        begin(shim, session, true);
     }
 }
 

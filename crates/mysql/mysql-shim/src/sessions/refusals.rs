@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use mysql_seam::refusal::explain;
 use mysql_seam::tables;
 
-use super::{bulk_inserts, notes};
+use super::{doubts, notes};
 use crate::server::symbols::{Session, required};
 use crate::support::Outcome;
 
@@ -70,7 +70,7 @@ unsafe extern "C" fn report(code: c_uint, message: *const c_char, flags: c_ulong
     let is_error = flags & NOT_AN_ERROR == 0 && !message.is_null();
     let failed = Session::current().filter(|_| is_error);
     if let Some(session) = failed {
-        bulk_inserts::on_undo(session);
+        doubts::on_undo(session);
         notes::on_error(session, code);
     }
     let better = failed.and_then(improve);

@@ -12,6 +12,7 @@ use std::slice;
 use mywire::packet::ServerError;
 use mywire::server::{Column, Connection, Reply};
 
+use super::generated;
 use super::phase::{self, Phase};
 use crate::server::symbols::{Session, functions, required, version};
 use crate::shim::Shim;
@@ -87,6 +88,14 @@ pub fn start(shim: &'static Shim) {
         while !is_set(c"mysqld_server_started") {
             ipc::sys::sleep(2);
         }
+        in_session(|handle| {
+            // SAFETY: the handle is this thread's.
+            let execute = |sql: &str| unsafe { query(handle, sql.as_bytes()) };
+            generated::learn(&|sql| {
+                let has_succeeded = matches!(execute(sql), Reply::Done(_));
+                SESSION.get().filter(|_| has_succeeded)
+            });
+        });
         loop {
             // SAFETY: no address is asked for. The C library's name would lead to this library.
             let fd = unsafe {
@@ -106,6 +115,12 @@ pub fn start(shim: &'static Shim) {
 }
 
 fn run(shim: &Shim, socket: UnixStream) {
+    // SAFETY: the handle is this thread's. An error means that the client has gone.
+    in_session(|handle| _ = unsafe { serve(shim, handle, socket) });
+}
+
+/// Once on a thread.
+fn in_session(work: impl FnOnce(Handle)) {
     IS_SERVICE.set(true);
     phase::replace(Phase::Running);
     // SAFETY: the calls are in the order that the service asks for, and the handle stays on this thread.
@@ -114,7 +129,7 @@ fn run(shim: &Shim, socket: UnixStream) {
         let handle = connect(allocate(null_mut()));
         query(handle, mysql_seam::SESSION_SETTINGS.as_bytes());
         query(handle, b"SET sql_log_bin = 1");
-        serve(shim, handle, socket).ok(); // the client has gone
+        work(handle);
         if !is_stopping() {
             disconnect(handle);
         }

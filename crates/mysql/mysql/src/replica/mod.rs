@@ -42,7 +42,7 @@ use crate::layout;
 
 /// The pause before another try, so that a fault that repeats itself does not take the host.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-const TURN_BINLOG_ON: &str = "remove the writer's parameter log_bin=OFF and reboot the writer";
+const TURN_BINLOG_ON: &str = "reboot the writer without the parameter log_bin=OFF";
 /// Starts that may fail in a row. One can, as when its pin falls into `RESET MASTER`.
 const FAILURES_MAX: u32 = 2;
 

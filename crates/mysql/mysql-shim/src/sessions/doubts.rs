@@ -1,6 +1,6 @@
-//! Finds the transactions whose binary log may have rows that InnoDB has rolled back (rule M19).
+//! The transactions whose binary log may not give the rows that they commit (rules M19, M27).
 //!
-//! With `unique_checks` and `foreign_key_checks` off, InnoDB fills an empty table without an undo record for each row.
+//! One kind is found here. With `unique_checks` and `foreign_key_checks` off, InnoDB fills an empty table without an undo record for each row.
 //! Undoing a later statement then empties the table, while the binary log keeps the earlier statements.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::server::symbols::Session;
 use crate::server::variables::is_in_transaction;
 use crate::support::lock;
 
-/// The sessions whose transaction has inserted without checks, and whether it has undone anything since. A pool of
+/// The sessions whose transaction is in doubt, or has inserted without checks and will be once it undoes anything. A pool of
 /// threads may run each statement on another thread.
 static SESSIONS: Mutex<BTreeMap<usize, bool>> = Mutex::new(BTreeMap::new());
 /// Their number, so that other workloads take no lock.
@@ -40,6 +40,11 @@ pub(super) fn on_undo(session: Session) {
     if is_any() {
         with_sessions(|all| _ = all.entry(session.address()).and_modify(|undone| *undone = true));
     }
+}
+
+/// Returns whether the session's transaction was not in doubt before.
+pub(super) fn add(session: Session) -> bool {
+    with_sessions(|sessions| sessions.insert(session.address(), true) != Some(true))
 }
 
 /// Whether the session's transaction is one of those. One that is committing no longer counts as open.
