@@ -383,6 +383,11 @@ fn a_replica_of_mariadb_11_has_the_writers_rows_after_random_statements() -> Res
 }
 
 #[test]
+fn a_replica_of_mariadb_11_computes_columns_in_the_writers_time_zone() -> Result<()> {
+    super::generated::check_unequal_defaults()
+}
+
+#[test]
 fn imports_into_mariadb_11_have_the_sources_rows() -> Result<()> {
     [("10.11", "11.8"), ("11.8", "11.8")]
         .into_iter()

@@ -1,9 +1,10 @@
-//! The old row of an update keeps its stored generated columns (rule M27). That is right only if the server has read them.
+//! Stored generated columns (rule M27). `differential` has the cases in which one session's zone differs.
 
 use anyhow::{Result, ensure};
 use tests::Moments;
+use tests::cluster::open_to_everyone;
 
-use super::harness::{Session, value};
+use super::harness::{Instance, Session, connect, ready, up, value};
 
 const COLUMNS: &str = "id INT PRIMARY KEY, a INT, b INT, sum INT AS (a + b) STORED, word TEXT AS (REPEAT('x', a)) STORED, \
     twice INT AS (2 * sum) VIRTUAL, KEY (sum), KEY (twice)";
@@ -15,6 +16,7 @@ const TABLES: [(&str, &str); 4] = [
 ];
 const WRONG: &str = "NOT (sum <=> a + b AND word <=> REPEAT('x', a) AND twice <=> 2 * sum)";
 
+/// The old row of an update keeps its values, which is right only if the server has read them.
 /// The values are few, so one that is left over from another row often equals the new one.
 pub(super) fn check_upserts(root: &mut Session) -> Result<()> {
     let mut random = Moments::from_seed(27);
@@ -50,5 +52,29 @@ pub(super) fn check_upserts(root: &mut Session) -> Result<()> {
         }
     }
     root.query("SET sql_log_bin = 1, binlog_row_image = DEFAULT; DROP DATABASE upserts")?;
+    Ok(())
+}
+
+/// A parameter takes effect at each instance's next start, so for a while their defaults differ.
+pub(super) fn check_unequal_defaults() -> Result<()> {
+    let options = ["--engine-version=11.8", "--set=default_time_zone=+09:00"];
+    let Some(cluster) = up(&options, &[])? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    open_to_everyone(dir.path())?;
+    let mut root = connect(cluster.writer_port())?;
+    root.query(
+        "CREATE DATABASE d; CREATE TABLE d.t (at TIMESTAMP, hour INT AS (HOUR(at)) STORED)",
+    )?;
+    let own = ["--set=default_time_zone=-05:00", "--set=sixfold.replica_compare_interval=0"];
+    let _other = Instance::start(&cluster, &dir.path().join("other"), &own)?;
+    let mut replica = connect(ready(&cluster, "other", "replica")?)?;
+    let position = value(
+        &mut root,
+        "INSERT INTO d.t (at) VALUES ('2026-03-02 01:00:00'); SELECT @@gtid_binlog_pos",
+    )?;
+    // A move would close this session.
+    let hour =
+        value(&mut replica, &format!("DO MASTER_GTID_WAIT('{position}'); SELECT hour FROM d.t"))?;
+    ensure!(hour == "1", "the replica has the hour {hour}");
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
+use std::process::Child;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde_json::Value;
-use tests::cluster::PATIENCE;
+use tests::cluster::{PATIENCE, free_port_pair, signal, sixfold_binary, wait_for_exit};
 use tests::{Cluster, Options};
 
 pub type Session = mywire::Client<TcpStream>;
@@ -81,6 +82,36 @@ pub fn ready(cluster: &Cluster, name: &str, role: &str) -> Result<u16> {
     let status = cluster
         .wait_until(&format!("{name} is a ready {role}"), |status| port(status).is_some())?;
     port(&status).context("just found")
+}
+
+/// An instance beside those of the development cluster, which all have the same parameters.
+pub struct Instance(pub Child);
+
+impl Instance {
+    pub fn start(cluster: &Cluster, dir: &std::path::Path, options: &[&str]) -> Result<Instance> {
+        let mut command = std::process::Command::new(sixfold_binary());
+        command.args([
+            "compute",
+            "--engine=mysql",
+            "--name=other",
+            "--role=replica",
+            "--volume=main",
+        ]);
+        command.args([
+            "--control",
+            &cluster.control_address()?,
+            "--port",
+            &free_port_pair()?.to_string(),
+        ]);
+        Ok(Instance(command.args(options).arg("--dir").arg(dir).spawn()?))
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        signal(self.0.id(), libc::SIGTERM);
+        wait_for_exit(&mut self.0, PATIENCE).ok();
+    }
 }
 
 /// Kills an instance, deletes its cache and starts it again.

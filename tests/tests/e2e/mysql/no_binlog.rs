@@ -1,44 +1,10 @@
 //! A cluster without replicas may turn the binary log off, and on again.
 
-use std::process::Child;
-
 use anyhow::{Context as _, Result, ensure};
 use tests::Cluster;
-use tests::cluster::{
-    PATIENCE, free_port_pair, open_to_everyone, signal, sixfold_binary, wait_for_exit,
-};
+use tests::cluster::{open_to_everyone, signal};
 
-use super::harness::{Ledger, connect, eventually, refusal, up, value};
-
-/// An instance beside those of the development cluster, which all have the same parameters.
-struct Instance(Child);
-
-impl Instance {
-    fn start(cluster: &Cluster, dir: &std::path::Path, options: &[&str]) -> Result<Instance> {
-        let mut command = std::process::Command::new(sixfold_binary());
-        command.args([
-            "compute",
-            "--engine=mysql",
-            "--name=other",
-            "--role=replica",
-            "--volume=main",
-        ]);
-        command.args([
-            "--control",
-            &cluster.control_address()?,
-            "--port",
-            &free_port_pair()?.to_string(),
-        ]);
-        Ok(Instance(command.args(options).arg("--dir").arg(dir).spawn()?))
-    }
-}
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        signal(self.0.id(), libc::SIGTERM);
-        wait_for_exit(&mut self.0, PATIENCE).ok();
-    }
-}
+use super::harness::{Instance, Ledger, connect, eventually, refusal, up, value};
 
 fn wait_for_log_bin(cluster: &Cluster, expected: &str) -> Result<()> {
     eventually(|| {

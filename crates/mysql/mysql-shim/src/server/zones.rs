@@ -14,7 +14,7 @@ type Method = unsafe extern "C" fn(usize, usize, usize) -> usize;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Zone(usize);
 
-/// The zone that all servers of a cluster agree on: their default, or UTC if that is the host's.
+/// The zone that a writer and its replicas agree on.
 #[derive(Clone, Copy)]
 pub struct Agreed {
     pub zone: Zone,
@@ -30,17 +30,13 @@ impl Zone {
 }
 
 impl Agreed {
-    /// Once the server has started, and before a session can change its default. `named` finds a zone as `SET` does.
-    pub fn find(named: impl Fn(&str) -> Option<Zone>) -> Option<Agreed> {
-        // SAFETY: the default is the address of a zone, and the name is terminated.
-        let (default, host_name) = unsafe {
-            let name = CStr::from_ptr(required::<*const c_char>(c"system_time_zone"));
-            (Zone(*KNOWN.time_zone.global()), name)
-        };
-        let host = named("SYSTEM")?;
-        let utc = named("+00:00")?;
-        let zone = if default == host { utc } else { default };
-        let all_utc = [Some(utc), named("UTC"), (host_name == c"UTC").then_some(host)];
+    /// `named` finds a zone as `SET` does.
+    pub fn on(name: &str, named: impl Fn(&str) -> Option<Zone>) -> Option<Agreed> {
+        // SAFETY: the name is terminated.
+        let host_name = unsafe { CStr::from_ptr(required::<*const c_char>(c"system_time_zone")) };
+        let zone = named(name)?;
+        let host = named("SYSTEM").filter(|_| host_name == c"UTC");
+        let all_utc = [named("+00:00"), named("UTC"), host];
         let aliases = if all_utc.contains(&Some(zone)) { all_utc } else { [None; 3] };
         Some(Agreed { zone, aliases })
     }

@@ -3,26 +3,34 @@
 //!
 //! - For the old row of a `REPLACE` or an `ON DUPLICATE KEY UPDATE`. InnoDB may then see no change and keep the old value,
 //!   while a replica stores the new one. That is skipped.
-//! - In 11.8, for every row that it replays (MDEV-36892); its updates do not even log the value. So replicas use an agreed
-//!   zone, and a writer that has used another one has them move.
+//! - In 11.8, for every row that it replays (MDEV-36892); its updates do not even log the value. So replicas use the zone that
+//!   the writer names in a file of the volume, and a writer that has used another one has them move.
 //!
 //! Each such column's expression gets a copy of its virtual methods, in which the one that stores the result is ours.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ffi::c_int;
-use std::sync::{Mutex, OnceLock};
+use std::ffi::{OsStr, c_int};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::{Mutex, Once, OnceLock};
+
+use mywire::quote;
 
 use super::notes;
 use crate::server::commands;
 use crate::server::symbols::{Session, is_series_10, required};
 use crate::server::tables::{Layout, SAMPLE, read, try_read, try_write};
 use crate::server::zones::{self, Agreed, Zone};
-use crate::shim;
-use crate::support::lock;
+use crate::shim::{self, Shim};
+use crate::support::{fatal, lock};
 
 type Store = unsafe extern "C" fn(usize, usize, bool) -> c_int;
+/// Runs a statement on this thread. If that succeeds, it returns the session and the result's first value.
+type Execute<'a> = &'a dyn Fn(&str) -> Option<(Session, Option<String>)>;
 
+/// In the data directory. No database can have this name, because the server encodes a dot.
+const ZONE_FILE: &str = "sixfold.time_zone";
 const WORD: usize = size_of::<usize>();
 /// The words that are copied before and from the first method. No class has as many.
 const BEFORE: usize = 8;
@@ -35,7 +43,8 @@ struct Known {
     layout: Layout,
     /// The place of the method that stores an expression's result in a column.
     store_at: usize,
-    agreed: Agreed,
+    /// 10.11 stores the values that it is given.
+    agreed: Option<Agreed>,
 }
 
 static KNOWN: OnceLock<Known> = OnceLock::new();
@@ -47,19 +56,39 @@ thread_local! {
     static LAST_OPENED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs before replication can start. `execute` runs a statement on this thread, and returns its session if it succeeds.
-pub(super) fn learn(execute: &dyn Fn(&str) -> Option<Session>) {
-    match find(execute) {
+/// Runs before the server is declared ready, and before replication can start.
+pub(super) fn learn(shim: &Shim, execute: Execute<'_>) {
+    match find(shim, execute) {
         Some(known) => _ = KNOWN.get_or_init(|| known),
-        None => {
-            let warning = "sixfold: cannot find this server's generated columns; if a stored one depends on the session's \
-                           time zone, a replica can have another value until its comparison finds that\n";
-            ipc::sys::write(2, warning.as_bytes()).ok();
-        }
+        None => warn(
+            "cannot find this server's generated columns; if a stored one depends on the session's time zone, a replica \
+             can have another value until its comparison finds that",
+        ),
     }
 }
 
-fn find(execute: &dyn Fn(&str) -> Option<Session>) -> Option<Known> {
+fn warn(text: &str) {
+    ipc::sys::write(2, format!("sixfold: {text}\n").as_bytes()).ok(); // there is no other log
+}
+
+/// The writer's default, or UTC if that is its host's. A writer of release 0.3.0 names none.
+fn agree(shim: &Shim, execute: Execute<'_>) -> Option<Agreed> {
+    let own =
+        execute("SELECT IF(@@GLOBAL.time_zone = 'SYSTEM', '+00:00', @@GLOBAL.time_zone)")?.1?;
+    let path = Path::new(OsStr::from_bytes(&shim.setup.directory)).join(ZONE_FILE);
+    let stored = std::fs::read_to_string(&path).ok();
+    if !shim.setup.is_replica && stored.as_ref() != Some(&own) {
+        // volatile: the volume has it, as every file of the data directory
+        notes::unlogged(shim, || std::fs::write(&path, &own))
+            .unwrap_or_else(|error| fatal(&format!("cannot write {ZONE_FILE}: {error}")));
+    }
+    let name = stored.filter(|_| shim.setup.is_replica).unwrap_or(own);
+    Agreed::on(&name, |name| {
+        Some(Zone::of(execute(&format!("SET time_zone = {}", quote(name)))?.0))
+    })
+}
+
+fn find(shim: &Shim, execute: Execute<'_>) -> Option<Known> {
     execute(&format!("CREATE TEMPORARY TABLE mysql.sixfold_sample {SAMPLE}"))?;
     // SAFETY: only the addresses are used.
     let [any, reference, store] =
@@ -70,7 +99,7 @@ fn find(execute: &dyn Fn(&str) -> Option<Session>) -> Option<Known> {
     Some(Known {
         layout: Layout::find(LAST_OPENED.get(), is_reference)?,
         store_at: methods.iter().position(|method| *method == store)?,
-        agreed: Agreed::find(|name| execute(&format!("SET time_zone = '{name}'")).map(Zone::of))?,
+        agreed: if is_series_10() { None } else { Some(agree(shim, execute)?) },
     })
 }
 
@@ -118,9 +147,9 @@ unsafe extern "C" fn store(expression: usize, column: usize, is_exact: bool) -> 
         }
     }
     let Some((shim, session)) = shim::get().zip(Session::current()) else { return compute() };
-    if is_series_10() || agreed.is(Zone::of(session)) {
+    let Some(agreed) = agreed.filter(|agreed| !agreed.is(Zone::of(session))) else {
         return compute();
-    }
+    };
     if shim.setup.is_replica {
         // DDL is logged with its zone, which the replaying thread then keeps.
         let is_row = session.is_replaying() && !commands::commits_implicitly(session.command());
@@ -128,6 +157,13 @@ unsafe extern "C" fn store(expression: usize, column: usize, is_exact: bool) -> 
     }
     let (result, has_used_zone) = zones::watch(session, compute);
     if has_used_zone {
+        static SAID: Once = Once::new();
+        SAID.call_once(|| {
+            warn(
+                "a stored generated column was computed in another time zone than the default, so any replicas move after \
+                 each such write; set the parameter default_time_zone to the application's zone",
+            );
+        });
         notes::on_unrepeatable_row(shim, session);
     }
     result

@@ -75,6 +75,15 @@ pub(super) fn on_write(shim: &Shim, session: Session) {
     }
 }
 
+/// Makes a change outside any statement, after which replicas must move.
+pub(super) fn unlogged<T>(shim: &Shim, change: impl FnOnce() -> T) -> T {
+    shim.stream.sender().note(Note::Begin(thread()));
+    shim.stream.sender().note(Note::Unlogged(thread()));
+    let result = change();
+    shim.stream.sender().note(Note::End(thread()));
+    result
+}
+
 /// The session is writing a row that would replay with another value.
 pub(super) fn on_unrepeatable_row(shim: &Shim, session: Session) {
     if doubts::add(session) && !is_in_transaction(session) {

@@ -91,9 +91,13 @@ pub fn start(shim: &'static Shim) {
         in_session(|handle| {
             // SAFETY: the handle is this thread's.
             let execute = |sql: &str| unsafe { query(handle, sql.as_bytes()) };
-            generated::learn(&|sql| {
-                let has_succeeded = matches!(execute(sql), Reply::Done(_));
-                SESSION.get().filter(|_| has_succeeded)
+            generated::learn(shim, &|sql| {
+                let value = match execute(sql) {
+                    Reply::Rows(_, rows) => rows.into_iter().flatten().next().flatten(),
+                    Reply::Done(_) => None,
+                    _ => return None,
+                };
+                Some((SESSION.get()?, value.and_then(|bytes| String::from_utf8(bytes).ok())))
             });
         });
         loop {
