@@ -41,7 +41,7 @@ const LOGGED: &str = "USE known; ALTER TABLE tokens ADD token CHAR(36) NOT NULL 
 const UNLOGGED: &str = "USE known; SET sql_log_bin = 0; DELETE FROM unlogged WHERE id = 1; DROP TABLE enums;
     UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1; CREATE TABLE hidden SELECT 1 AS n; CREATE VIEW unseen AS SELECT 1";
 /// Unlogged changes that leave all rows equal. Each gets a table of its own.
-const REDEFINED: [&str; 9] = [
+const REDEFINED: [&str; 10] = [
     "ADD UNIQUE (n)",
     "ALTER n SET DEFAULT 1",
     "ADD FOREIGN KEY (n) REFERENCES known.redefined0 (id)",
@@ -51,6 +51,7 @@ const REDEFINED: [&str; 9] = [
     "DROP KEY s, ADD KEY s (s(5))",
     "MODIFY v INT AS (2 * n) VIRTUAL",
     "PARTITION BY KEY (id) PARTITIONS 2",
+    "ALTER s SET DEFAULT '🎉'",
 ];
 
 struct Import<'a> {
@@ -143,7 +144,8 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
     );
     let redefined = (0..REDEFINED.len()).map(|number| format!("`known`.`redefined{number}`"));
     for table in redefined.clone() {
-        let columns = "id INT PRIMARY KEY, n INT, e ENUM('a') CHARSET latin1, s CHAR(9), v INT AS (n) VIRTUAL, KEY (n), KEY (s(3))";
+        let columns = "id INT PRIMARY KEY, n INT, e ENUM('a') CHARSET latin1, s CHAR(9) CHARSET utf8mb4 DEFAULT '😀', \
+                       v INT AS (n) VIRTUAL, KEY (n), KEY (s(3))";
         connect(port)?.query(&format!("CREATE TABLE {table} ({columns})"))?;
     }
     import.follow()?;

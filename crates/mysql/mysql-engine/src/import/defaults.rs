@@ -14,6 +14,7 @@ const IN_TABLE: &str = "(table_schema, table_name) NOT IN \
     (SELECT table_schema, table_name FROM information_schema.views)";
 
 /// A column whose default is shown with a question mark.
+#[derive(PartialEq)]
 struct Doubtful {
     table: TableName,
     column: String,
@@ -23,7 +24,8 @@ struct Doubtful {
 
 fn doubtful(source: &mut dyn Sql, condition: &str) -> Result<Vec<Doubtful>> {
     let found = source.rows(&format!(
-        "{WIDE_COLUMNS} AND data_type LIKE '%char' AND column_default LIKE '''%?%' AND {condition}"
+        "{WIDE_COLUMNS} AND data_type LIKE '%char' AND column_default LIKE '''%?%' AND {condition} \
+         ORDER BY ordinal_position"
     ))?;
     let mut all = Vec::new();
     for row in found {
@@ -40,15 +42,24 @@ fn doubtful(source: &mut dyn Sql, condition: &str) -> Result<Vec<Doubtful>> {
     Ok(all)
 }
 
+fn in_this_table((database, table): &TableName) -> String {
+    format!("table_schema = {} AND table_name = {}", quote(database), quote(table))
+}
+
+/// Whether a table's question marks stand for the same characters on both servers, as far as they tell.
+pub(super) fn agree(source: &mut dyn Sql, local: &mut dyn Sql, table: &TableName) -> Result<bool> {
+    let condition = in_this_table(table);
+    let theirs = doubtful(source, &condition)?;
+    Ok(theirs.is_empty() || theirs == doubtful(local, &condition)?)
+}
+
 /// Gives the copy of one table, or of all, the source's defaults.
 pub(super) fn restore(
     source: &mut dyn Sql,
     only: Option<&TableName>,
     load: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let condition = only.map_or(IN_TABLE.to_owned(), |(database, table)| {
-        format!("table_schema = {} AND table_name = {}", quote(database), quote(table))
-    });
+    let condition = only.map_or(IN_TABLE.to_owned(), in_this_table);
     for Doubtful { table, column, value } in doubtful(source, &condition)? {
         let Some(value) = value else { continue };
         let alter = format!(

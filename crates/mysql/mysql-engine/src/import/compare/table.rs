@@ -7,6 +7,7 @@ use mysql::compare::{Chunk, Column, Sql as _, Table, TableName, quoted};
 use mysql::programs::Programs;
 use mywire::quote;
 
+use crate::import::defaults;
 use crate::import::dump::{self, Loader};
 use crate::import::remote::{Address, Remote};
 use crate::import::replication::Lasting;
@@ -59,7 +60,8 @@ impl Pair<'_> {
 
     /// Whether the copy has a table with the same columns, defaults, indexes, partitions and foreign keys.
     pub fn has_definition(&mut self, table: &Table) -> Result<bool> {
-        let ours = Table::describe(&mut self.local()?, &table.name)?;
+        let mut local = self.local()?;
+        let ours = Table::describe(&mut local, &table.name)?;
         if ours.is_none_or(|ours| ours.shape() != table.shape()) {
             return Ok(false);
         }
@@ -72,7 +74,8 @@ impl Pair<'_> {
                 quote(name)
             )
         });
-        self.agrees(&format!("SELECT {}", checksums.join(", ")))
+        Ok(self.agrees(&format!("SELECT {}", checksums.join(", ")))?
+            && defaults::agree(self.source, &mut local, &table.name)?)
     }
 
     /// Both servers work at once.
