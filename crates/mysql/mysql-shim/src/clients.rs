@@ -11,7 +11,7 @@ use libc::{size_t, sockaddr, sockaddr_in, socklen_t, ssize_t, syscall};
 
 use crate::descriptors::{self, Client, Kind};
 use crate::handoff;
-use crate::sessions::{self, drain};
+use crate::sessions::{self, drain, generated};
 use crate::shim::{self, Shim};
 use crate::support::{Outcome, outcome, to_c};
 
@@ -31,10 +31,11 @@ unsafe fn reply(fd: c_int, from: *const c_void, length: size_t, flags: c_int) ->
 
 unsafe fn receive(fd: c_int, into: *mut c_void, length: size_t, flags: c_int) -> ssize_t {
     if let Some((shim, Kind::Client(client))) = descriptors::get(fd) {
-        if !client.has_spoken.load(Relaxed)
-            && let Err(errno) = handoff::before_login(fd, &client, flags)
-        {
-            return to_c(Err(errno));
+        if !client.has_spoken.load(Relaxed) {
+            generated::wait_until_learned();
+            if let Err(errno) = handoff::before_login(fd, &client, flags) {
+                return to_c(Err(errno));
+            }
         }
         if shim.setup.is_replica {
             drain::on_read(fd);

@@ -287,7 +287,12 @@ fn the_same_nodes_hold_volumes_of_both_engines() -> Result<()> {
         root.query("USE `first db`; CREATE TABLE t SELECT seq FROM seq_1_to_100")?;
         ensure!(login(port, "root", "").is_err(), "root needs no password");
         cluster.connect()?.batch_execute("create table t as select generate_series(1, 100)")?;
-        cluster.sixfold(&["verify-volume", "--volume", "maria"])?;
+        // The server's own port answers before the control plane hears that it is ready.
+        let verify = || cluster.try_sixfold(&["verify-volume", "--volume", "maria"]);
+        let verified = eventually(|| {
+            Some(verify()?).filter(|output| output.status.code() != Some(2)).context("inconclusive")
+        })?;
+        ensure!(verified.status.success(), "{verified:?}");
         cluster.verify_volume().map(drop)
     });
     daemon.kill().and_then(|()| daemon.wait())?;

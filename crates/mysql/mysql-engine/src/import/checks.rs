@@ -211,8 +211,8 @@ fn warnings(remote: &mut Remote) -> Result<Vec<String>> {
             listed(&tables(remote, VERSIONED_CHILD)?),
         ),
         (
-            "these tables store generated columns, which are computed again and, if rows change, compared again in the cutover; the import fails for one whose values no \
-             time zone gives under the source's settings",
+            "these tables store generated columns, which are computed again and, if rows change, compared again in the \
+             cutover; the import fails for one whose values no time zone gives under the source's settings",
             listed(&tables(remote, RECOMPUTED)?),
         ),
         (

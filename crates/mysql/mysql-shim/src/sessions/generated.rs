@@ -48,6 +48,7 @@ struct Known {
 }
 
 static KNOWN: OnceLock<Known> = OnceLock::new();
+static LEARNED: Once = Once::new();
 /// For each class, the address of its methods and that of our copy. The first word of a copy is the original [`Store`].
 static COPIES: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
@@ -65,6 +66,12 @@ pub(super) fn learn(shim: &Shim, execute: Execute<'_>) {
              can have another value until its comparison finds that",
         ),
     }
+    LEARNED.call_once(|| ());
+}
+
+/// Holds a client that has come to the server's own port before that.
+pub fn wait_until_learned() {
+    LEARNED.wait();
 }
 
 fn warn(text: &str) {

@@ -5,7 +5,7 @@
 mod doubts;
 pub mod drain;
 mod engines;
-mod generated;
+pub mod generated;
 mod hooks;
 pub mod notes;
 pub mod phase;
