@@ -1,10 +1,12 @@
 //! Copies the files that are not tablespaces from the volume. Of the binary logs, only the newest delays the server's
 //! start; the others follow while it runs (rule M9).
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use innodb::keys::{self, CHUNK_BYTES, Key};
+use innodb::keys::{CHUNK_BYTES, Key};
 use mysql_seam::{Board, binlog_number};
 use types::PageKey;
 
@@ -20,6 +22,8 @@ use crate::catalog::lock;
 use crate::storage::Storage;
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Each gap that is left out costs one more request.
+const GAPS_LEFT_OUT_MAX: usize = 16;
 
 pub fn path_in(data: &Path, path: &[u8]) -> PathBuf {
     data.join(OsStr::from_bytes(path))
@@ -31,6 +35,24 @@ pub fn create(data: &Path, path: &[u8]) -> anyhow::Result<File> {
     let created =
         fs::create_dir_all(path.parent().unwrap_or(data)).and_then(|()| File::create(&path));
     created.with_context(|| format!("cannot create {}", path.display()))
+}
+
+/// The ranges of file numbers to scan: all `wanted`, none `skipped`, and not the widest gaps.
+///
+/// A gap is of deleted files, mostly purged binary logs. Storage keeps their chunks while a replica's pin is older, and
+/// a scan would look up each one to find that it is gone.
+fn runs(wanted: &BTreeSet<u64>, skipped: &BTreeSet<u64>) -> Vec<Range<u64>> {
+    let between = wanted.iter().zip(wanted.iter().skip(1)).map(|(last, next)| last + 1..*next);
+    let (mut cuts, mut gaps): (Vec<_>, Vec<_>) = between
+        .filter(|gap| !gap.is_empty())
+        .partition(|gap| skipped.range(gap.clone()).next().is_some());
+    // Of equal ones, the newest are the likeliest to be kept still.
+    gaps.sort_unstable_by_key(|gap| Reverse((gap.end - gap.start, gap.start)));
+    cuts.extend(gaps.into_iter().take(GAPS_LEFT_OUT_MAX));
+    cuts.sort_unstable_by_key(|cut| cut.start);
+    let starts = wanted.first().copied().into_iter().chain(cuts.iter().map(|cut| cut.end));
+    let ends = cuts.iter().map(|cut| cut.start).chain(wanted.last().map(|last| last + 1));
+    starts.zip(ends).map(|(start, end)| start..end).collect()
 }
 
 /// Creates every file, and fills all but the old binary logs.
@@ -52,15 +74,13 @@ pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<OldBinlogs> {
     binlogs.sort_unstable();
     binlogs.pop();
 
-    let mut skipped: Vec<u64> = binlogs.iter().map(|(_, file, _)| *file).collect();
-    skipped.extend(left_out.iter().map(|(_, file)| file));
-    skipped.sort_unstable();
+    let old = binlogs.iter().map(|(_, file, _)| *file);
+    let skipped: BTreeSet<u64> = old.chain(left_out.iter().map(|(_, file)| *file)).collect();
+    let wanted = paths.keys().copied().filter(|file| !skipped.contains(file)).collect();
     let first_key = |file: u64| Key::Chunk(file, 0).encode();
-    let starts = [0].into_iter().chain(skipped.iter().map(|file| file + 1)).map(first_key);
-    let ends = skipped.iter().copied().map(first_key).chain([keys::chunks().end]);
     let mut open: Option<(u64, File)> = None;
-    for range in starts.zip(ends).map(|(start, end)| start..end).filter(|range| !range.is_empty()) {
-        storage.scan(range, &mut |key, content| {
+    for run in runs(&wanted, &skipped) {
+        storage.scan(first_key(run.start)..first_key(run.end), &mut |key, content| {
             let Some(Key::Chunk(number, _)) = Key::decode(&key) else { bail!("unknown key {key}") };
             let path = paths.get(&number).with_context(|| format!("file {number} has no name"))?;
             let file = match open.take() {
@@ -126,4 +146,25 @@ fn fill(storage: &Storage, file: u64, path: &Path, stop: &dyn Fn() -> bool) -> a
     storage.scan(Key::Chunk(file, 0).onwards(), &mut |key, content| {
         write_chunk(&opened, &key, &content, path)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_scans_no_purged_binary_logs() {
+        let wanted = BTreeSet::from([0, 1, 2, 4, 900, 903]);
+        assert_eq!(runs(&wanted, &BTreeSet::from([901, 902])), [0..3, 4..5, 900..901, 903..904]);
+        assert_eq!(runs(&BTreeSet::new(), &BTreeSet::from([1])), []);
+    }
+
+    #[test]
+    fn many_small_gaps_cost_few_requests() {
+        let wanted: BTreeSet<u64> = (0..10_000).map(|table| 2 * table).chain([30_000]).collect();
+        let runs = runs(&wanted, &BTreeSet::from([7]));
+        assert_eq!(runs.len(), GAPS_LEFT_OUT_MAX + 2);
+        let is_scanned = |file: &u64| runs.iter().any(|run| run.contains(file));
+        assert!(wanted.iter().all(is_scanned) && !is_scanned(&7) && !is_scanned(&25_000));
+    }
 }
