@@ -59,7 +59,7 @@ functions! {
     fn query_string(session: Session) -> *const Text = c"thd_query_string";
     fn sql_command(session: Session) -> c_int = c"thd_sql_command";
     fn protocol_command(session: Session) -> c_int = c"thd_current_command";
-    fn is_slave(session: Session) -> c_int = c"thd_is_slave";
+    fn is_slave(session: Session) -> bool = c"thd_is_slave";
     fn locks(session: Session) -> *mut c_void = c"thd_mdl_context";
     fn has_lock(locks: *mut c_void, namespace: c_int, database: *const c_char, name: *const c_char, mode: c_int) -> bool =
         c"_ZN11MDL_context13is_lock_ownerEN7MDL_key18enum_mdl_namespaceEPKcS3_13enum_mdl_type";
@@ -103,7 +103,7 @@ impl Session {
     /// Whether it applies a binary log.
     pub fn is_replaying(self) -> bool {
         // SAFETY: the session is this thread's.
-        unsafe { is_slave(self) != 0 }
+        unsafe { is_slave(self) }
     }
 
     /// Whether it has announced that it changes definitions in this database.
