@@ -12,7 +12,7 @@ use crate::format::keys::{Folder, OWNER, VOLUMES};
 use crate::format::series::Series;
 use crate::history::{History, tenures};
 use crate::layers::objects::{Objects, Stored};
-use crate::restore::plan::Target;
+use crate::restore_target::Target;
 
 /// Fails if a cluster other than `cluster` backs up here; returns whether the location has an owner.
 ///

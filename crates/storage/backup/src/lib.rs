@@ -4,7 +4,8 @@
 //! group that has changed. An index names what is restorable. `README.md` has the rules, `FORMAT.md` the bytes.
 //!
 //! Reading order: [`time`], [`engine`], [`mod@format`] (the objects), [`bucket`] (where they are stored), `layers`
-//! (reading and writing them), [`history`] (which volume had a name), [`catalog`] (finding a backup, snapshots), [`source`] (reading a live volume),
+//! (reading and writing them), `inspection` (finding what endangers them), [`history`] (which volume had a name),
+//! `restore_target`, [`catalog`] (finding a backup, snapshots), [`source`] (reading a live volume),
 //! [`archive`] (writing a backup), [`restore`], [`pins`], [`verification`].
 
 pub mod archive;
@@ -13,9 +14,11 @@ pub mod catalog;
 pub mod engine;
 pub mod format;
 pub mod history;
+mod inspection;
 mod layers;
 pub mod pins;
 pub mod restore;
+mod restore_target;
 pub mod source;
 pub mod time;
 pub mod verification;

@@ -4,7 +4,6 @@
 //! the last volume, in whichever cluster, is complete or deleted.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -17,10 +16,8 @@ use crate::catalog::newest_index;
 use crate::format::FormatError;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name};
+pub use crate::layers::pin::PIN_LEASE;
 use crate::time::Time;
-
-/// How long a pin lasts without being renewed.
-pub const PIN_LEASE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The chunks of one image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

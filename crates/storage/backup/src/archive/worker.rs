@@ -20,7 +20,7 @@ use super::incremental::{
     Coordinator, Done, HeldLogLost, Lane, Space, Standby, Start, Task, Tuning, check_location,
 };
 use super::turns::Turns;
-use crate::bucket::{Bucket as _, Store, lock};
+use crate::bucket::{Bucket as _, Location, Store, lock};
 use crate::engine::Engine;
 use crate::format::id::Kind;
 use crate::layers::objects::{Away, Objects, Stored};
@@ -299,8 +299,7 @@ impl Worker {
         let bucket = match own.or(orders.claimed).filter(|_| !orders.order.restart) {
             None => Store::create(&location)?,
             Some(generation) => {
-                let is_gone =
-                    matches!(&location, crate::Location::Directory(path) if !path.is_dir());
+                let is_gone = matches!(&location, Location::Directory(path) if !path.is_dir());
                 anyhow::ensure!(!is_gone, Away(self.config.url.clone()));
                 let bucket = Store::open(&location)?;
                 check_location(&bucket, self.volume, generation)?;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use encryption::{Key, KeyId, KeySource, MasterKeys, wrap};
 use types::VolumeId;
 
-use super::Bucket;
+use super::interface::Bucket;
 use crate::format::FormatError;
 use crate::format::keys::VOLUMES;
 use crate::format::save::LIST_SUFFIX;
@@ -91,7 +91,7 @@ fn write_key(
 }
 
 /// If the data key of an object is missing, its name, and whether the volume has other keys. It needs no master key.
-pub(super) fn missing_key(
+pub(crate) fn missing_key(
     bucket: &dyn Bucket,
     volume: VolumeId,
     object: &str,

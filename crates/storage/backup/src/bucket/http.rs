@@ -21,7 +21,7 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::errors::{Cause, Failure};
 use super::lifecycle::is_archive;
-use super::lock;
+use super::parallel::lock;
 use super::refusal::{Refusal, one_line};
 use super::retry::Pace;
 use crate::format::envelope::CONTENT_BYTES_MAX;

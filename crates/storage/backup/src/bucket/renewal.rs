@@ -12,7 +12,7 @@ use ureq::http::{Method, Request};
 use super::credentials::{Granted, clean};
 use super::errors::{Cause, Failure};
 use super::http::Transport;
-use super::lock;
+use super::parallel::lock;
 use super::refusal::Refusal;
 use crate::time::Time;
 

@@ -22,12 +22,13 @@ use ureq::http::{Method, Request};
 use super::encrypted::DataKeys;
 use super::errors::Failure;
 use super::http::{Learned, Signs, Transport};
+use super::interface::Bucket;
 use super::lifecycle::Lifecycle;
 use super::location::Location;
+use super::parallel::lock;
 use super::refusal::Refusal;
 use super::retry::PATIENTLY_FOR;
 use super::settings::S3Settings;
-use super::{Bucket, lock};
 
 /// Between two looks of a patient store for credentials that work.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -130,6 +131,11 @@ impl Store {
 
     pub(super) fn signs(&self) -> Signs {
         lock(&self.learned).signs.clone()
+    }
+
+    /// Whether an answer so far has shown an object in an archive storage class.
+    pub(crate) fn has_archived_objects(&self) -> bool {
+        self.signs().is_archived
     }
 
     /// The bucket's lifecycle rules, or why the store does not show them.

@@ -10,7 +10,7 @@ use anyhow::bail;
 use registry::{NameSuffix, Tenure};
 use types::VolumeId;
 
-use super::History;
+use super::records::History;
 use crate::format::index::Index;
 use crate::time::Time;
 
@@ -117,8 +117,16 @@ fn inferred(history: &History, index: &Index, name: &str) -> Vec<Span> {
     spans
 }
 
+impl History {
+    /// What it says about one name.
+    #[must_use]
+    pub fn of<'a>(&'a self, name: &'a str) -> Name<'a> {
+        Name::new(self, name)
+    }
+}
+
 impl<'a> Name<'a> {
-    pub(super) fn new(history: &'a History, text: &'a str) -> Name<'a> {
+    fn new(history: &'a History, text: &'a str) -> Name<'a> {
         let tenures = history.tenures.iter().filter(|tenure| tenure.name == text);
         let mut spans: Vec<Span> = tenures.map(|tenure| recorded(history, tenure)).collect();
         spans.extend(history.indexes.iter().flat_map(|index| inferred(history, index, text)));

@@ -2,6 +2,7 @@
 //! it is a lease; the list of its objects is a second object, which is written once.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -12,8 +13,10 @@ use super::objects::{Objects, Stored};
 use crate::bucket::{read, write};
 use crate::format::FormatError;
 use crate::format::id::{Id, Kind};
-use crate::pins::PIN_LEASE;
 use crate::time::Time;
+
+/// How long a pin lasts without being renewed.
+pub const PIN_LEASE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Serialize, Deserialize)]
 struct Lease {

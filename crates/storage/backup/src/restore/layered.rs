@@ -10,7 +10,6 @@ use types::{GroupId, Lsn, PageKey, Span, VolumeId};
 
 use super::Report;
 use super::pieces::Pieces;
-use super::plan::Target;
 use super::saved::SavedGroups;
 use crate::bucket::Bucket;
 use crate::engine::Engine;
@@ -23,6 +22,7 @@ use crate::format::root::Root;
 use crate::format::series::Series;
 use crate::layers::log::{LogKey, Which};
 use crate::layers::objects::Objects;
+use crate::restore_target::Target;
 use crate::time::Time;
 
 /// Log that is downloaded at once.

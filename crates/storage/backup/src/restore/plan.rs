@@ -1,7 +1,6 @@
 //! Chooses the image and the last record of a restore. It changes nothing, so a target that cannot be reached is
 //! refused before a volume exists.
 
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -15,32 +14,8 @@ use crate::bucket::Bucket;
 use crate::engine::{Engine, Redo};
 use crate::format::index::{Image, Index};
 use crate::layers;
+pub use crate::restore_target::Target;
 use crate::time::Time;
-
-/// What to restore.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Target {
-    /// Everything that was archived.
-    Latest,
-    /// Every commit acknowledged before this moment, and none issued after it.
-    Time(Time),
-    /// Every record that ends at or below this position.
-    Lsn(Lsn),
-    /// A snapshot.
-    Snapshot(String),
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Latest => f.write_str("the latest point"),
-            Target::Time(time) => time.fmt(f),
-            Target::Lsn(position) => write!(f, "LSN {position}"),
-            Target::Snapshot(name) => write!(f, "snapshot {name}"),
-        }
-    }
-}
 
 /// A restore that the backup can serve.
 #[derive(Clone, Debug)]

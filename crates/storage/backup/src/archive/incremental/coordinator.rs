@@ -13,10 +13,12 @@ use super::tuning::{BUSY_SURVEY_EVERY, FLUSH_BURST, FLUSH_EVERY, Tuning};
 use crate::archive::archiver::{AHEAD_MAX, STEP_MAX, SURVEY_EVERY};
 use crate::archive::tail::{Buffer as _, Tail};
 use crate::engine::Engine;
+use crate::format::id::Id;
 use crate::format::log_table::Point;
 use crate::format::root::{Root, Snapshot};
 use crate::format::save_table::{SaveTable, Saves};
 use crate::format::series::Series;
+use crate::layers::objects::Names;
 use crate::source::Cluster;
 use crate::time::Time;
 use crate::verification::Verification;
@@ -321,6 +323,14 @@ impl<C: Cluster> Coordinator<C> {
         self.saving = Some(self.saving_of(&series, Saves::default()));
         self.root.series.push(series);
         self.wants_base = false;
+    }
+
+    /// The lowest name that the next task or a later one gives an object.
+    fn first_unused_name(&self) -> Id {
+        Id {
+            generation: self.root.base.generation,
+            number: Names::first_of(self.schedule.next_task),
+        }
     }
 
     pub(super) fn saving_of(&self, series: &Series, saves: Saves) -> Saving {

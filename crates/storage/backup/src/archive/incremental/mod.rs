@@ -4,14 +4,16 @@
 //! which share nothing with it and may run at once, and takes their results in any order.
 //!
 //! Reading order: `tuning`, `batches` (the next log object), `space` and `hold` (log that waits), `coordinator` (the log,
-//! and what is restorable), `start`, `standby`, `saving` (which group is due), `schedule` (which task is due, and its
-//! result), `task`; then the tasks `job` (a save), `paging` and `collect` (with `collect_saves` and `staged`).
+//! and what is restorable), `start`, `standby`, `saving` (which group is due), `schedule` (the tasks' state), `dispatch`
+//! (which task is due, and its result), `task`; then the tasks `job` (a save), `paging` and `collect` (with
+//! `collect_saves` and `staged`).
 
 mod batches;
 mod collect;
 mod collect_saves;
 mod coordinator;
 pub(super) mod delete;
+mod dispatch;
 mod hold;
 mod job;
 mod paging;
