@@ -1,7 +1,8 @@
 //! Import cycles among a crate's files, and among its folders.
 //!
 //! Imports are read as text: every path outside comments and unit tests that starts with `crate`, `super`, `self` or
-//! the name of a child module. A path counts for the file of the deepest module that it names.
+//! the name of a child module. A path counts for the file of the deepest module that it names. A visibility,
+//! `pub(in path)`, imports nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ const ACYCLIC: &[&str] = &[
     "instance/daemon",
     "mysql/mysql",
     "postgres/compute",
+    "storage/backup",
     "storage/segstore",
     "storage/volume",
 ];
@@ -75,6 +77,10 @@ fn paths(module: &Module, text: &str) -> Vec<Module> {
     let mut rest = code.as_str();
     while let Some(start) = rest.find(is_in_name) {
         rest = &rest[start..];
+        if let Some(visibility) = rest.strip_prefix("pub(in ") {
+            rest = visibility.trim_start_matches(|c| c != ')');
+            continue;
+        }
         expand(&mut rest, Module::new(), &mut found);
     }
     // A name alone is a variable, or the declaration `mod x;`.
@@ -226,6 +232,13 @@ mod tests {
             let found = complaints(&[("a/mod.rs", parent), ("a/x.rs", "use super::S;")]);
             assert_eq!(found, [""; 0], "{parent}");
         }
+    }
+
+    #[test]
+    fn a_visibility_is_no_import() {
+        let with = |child| complaints(&[("a/mod.rs", "pub use x::X;"), ("a/x.rs", child)]);
+        assert_eq!(with("pub(in crate::a) struct X;"), [""; 0]);
+        assert_eq!(with("pub(in crate::a) struct X(crate::a::S);").len(), 1);
     }
 
     #[test]
