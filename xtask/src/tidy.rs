@@ -3,10 +3,11 @@
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
 //! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members),
-//! [`durable_writes`] (files survive a loss of power).
+//! [`durable_writes`] (files survive a loss of power), [`citations`] (cited rules exist).
 //! [`product_code`] leaves out comments and unit tests for them.
 
 mod aws_examples;
+mod citations;
 mod cycles;
 mod durable_writes;
 mod engine_names;
@@ -51,13 +52,41 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
     complaints.extend(quorums::check(&texts));
     complaints.extend(durable_writes::check(&texts));
     complaints.extend(examples(root)?);
+    texts.extend(markdown(root)?);
+    complaints.extend(citations::check(&crate_folders(&packages, root), &texts));
     Ok(complaints)
+}
+
+/// The names and texts of all Markdown files.
+fn markdown(root: &Path) -> Result<Vec<(String, String)>> {
+    let mut files = top_level_markdown(root)?;
+    for dir in ["benches", "crates", "deploy", "docs", "fuzz", "tests", "xtask"] {
+        find_files(&root.join(dir), &["md"], &mut files)?;
+    }
+    files.sort();
+    let read = |file: &PathBuf| {
+        let text =
+            fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+        Ok((file.strip_prefix(root).unwrap_or(file).display().to_string(), text))
+    };
+    files.iter().map(read).collect()
+}
+
+fn top_level_markdown(root: &Path) -> Result<Vec<PathBuf>> {
+    let mut files: Vec<_> = fs::read_dir(root)?.flatten().map(|entry| entry.path()).collect();
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    Ok(files)
+}
+
+/// Each crate's folder, relative to `root`.
+fn crate_folders(packages: &[ranks::Package], root: &Path) -> Vec<String> {
+    let folders = packages.iter().filter_map(|package| package.manifest.parent());
+    folders.map(|dir| dir.strip_prefix(root).unwrap_or(dir).display().to_string()).collect()
 }
 
 /// Checks everything that users read or copy: the manual, the programs' messages and the example files.
 fn examples(root: &Path) -> Result<Vec<String>> {
-    let mut files: Vec<_> = fs::read_dir(root)?.flatten().map(|entry| entry.path()).collect();
-    files.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let mut files = top_level_markdown(root)?;
     let extensions = ["", "html", "json", "md", "py", "rs", "sh", "tf", "toml", "ts", "yml"];
     for dir in ["benches", "console/src", "crates", "deploy", "docs", "tests"] {
         find_files(&root.join(dir), &extensions, &mut files)?;
