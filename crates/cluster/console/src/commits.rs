@@ -12,9 +12,9 @@ const WAITS: &str = "sixfold_commit_wait_seconds_bucket{";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Rates {
-    commits: Option<f64>,
-    median_ms: Option<f64>,
-    p99_ms: Option<f64>,
+    pub commits: Option<f64>,
+    pub median_ms: Option<f64>,
+    pub p99_ms: Option<f64>,
 }
 
 pub(crate) struct Reading {

@@ -1,9 +1,11 @@
 //! The web console. The page is built from `console/` at the repository's root and embedded here; it changes things
 //! only through the actions of the RDS API.
 //!
-//! Reading order: `routes`, [`session`], `monitor` (what is measured while someone watches), `storage`, `commits`.
+//! Reading order: `routes`, [`session`], `monitor` (what is measured while someone watches), `storage`, `commits`,
+//! `history`.
 
 mod commits;
+mod history;
 mod monitor;
 mod routes;
 pub mod session;

@@ -18,6 +18,7 @@ use rds::{Api, Caller, Error, Params, REQUEST_BYTES_MAX, Result};
 use serde_json::{Value, json};
 use telemetry::{ClientAddress, read_body};
 
+use crate::history::{RECENT_SECONDS, SECONDS_MAX};
 use crate::monitor::Monitor;
 use crate::session::{self, SIGNED_OUT};
 
@@ -144,12 +145,16 @@ async fn overview(State(Console { api, monitor }): State<Console>, request: Requ
     answer(api, request, move |api, head, _| {
         let key = session_key(api, head)?;
         let query = query(head)?;
+        let seconds = query.number("seconds", 1..=SECONDS_MAX)?.unwrap_or(RECENT_SECONDS);
         let mut overview = api.overview(query.text("cluster").unwrap_or_default())?;
-        let seen = monitor.watch(overview["selected"].as_str().unwrap_or_default());
+        let (seen, period) =
+            monitor.watch(overview["selected"].as_str().unwrap_or_default(), seconds);
         overview["key"] = json!({ "name": key.name, "read_only": key.read_only });
         overview["nodes"] = json!(seen.nodes);
         overview["storage"] = json!(seen.storage);
-        overview["samples"] = json!(seen.samples);
+        overview["latest"] = json!(seen.latest);
+        overview["samples"] = json!(period.samples);
+        overview["step_seconds"] = json!(period.step_seconds);
         Ok(overview)
     })
     .await
