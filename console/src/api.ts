@@ -1,10 +1,21 @@
 // The server's JSON, and the session. Fields in upper camel case are those of the RDS API.
 
+export interface StatusInfo {
+  StatusType: string;
+  Normal: boolean;
+  /** Of an operation, its name. */
+  Status?: string;
+  /** For people; never parsed. */
+  Message: string;
+}
+
 export interface Cluster {
   DBClusterIdentifier: string;
   DBClusterArn: string;
   Status: string;
-  StatusInfos: { Message: string; Normal: boolean }[];
+  StatusInfos: StatusInfo[];
+  /** Digits, while there is an operation. */
+  PercentProgress?: string | null;
   Engine: string;
   EngineVersion: string;
   Endpoint: string | null;
@@ -13,7 +24,7 @@ export interface Cluster {
   DatabaseName: string | null;
   BackupRetentionPeriod: number;
   DeletionProtection: boolean;
-  DBClusterMembers: { DBInstanceIdentifier: string; IsClusterWriter: boolean }[];
+  DBClusterMembers: { DBInstanceIdentifier: string; IsClusterWriter: boolean; DBClusterParameterGroupStatus: string }[];
   TagList: { Key: string; Value: string }[];
 }
 
@@ -114,7 +125,12 @@ export interface Overview {
   restorable: [string, string][] | null;
   nodes: StorageNode[];
   storage: Storage | null;
+  /** The period that was asked for, which has a sample for each step that was measured. */
+  seconds: number;
+  step_seconds: number;
   samples: Sample[];
+  /** The last second's. */
+  latest: Sample | null;
 }
 
 /** Average active sessions by wait event. */
@@ -196,12 +212,12 @@ export async function signIn(id: string, secret: string): Promise<void> {
   setSession((await request<{ token: string }>("session", { id, secret })).token);
 }
 
-export function overview(cluster: string): Promise<Overview> {
-  return request(`overview?cluster=${encodeURIComponent(cluster)}`);
+export async function overview(cluster: string, seconds: number): Promise<Overview> {
+  return { ...(await request<Omit<Overview, "seconds">>(`overview?cluster=${encodeURIComponent(cluster)}&seconds=${seconds}`)), seconds };
 }
 
-export function insight(instance: string, seconds: string): Promise<Insight> {
-  return request(`insight?${new URLSearchParams({ instance, seconds }).toString()}`);
+export function insight(instance: string, seconds: number): Promise<Insight> {
+  return request(`insight?${new URLSearchParams({ instance, seconds: String(seconds) }).toString()}`);
 }
 
 /** Runs an action of the RDS API. Empty parameters count as absent. */

@@ -2,11 +2,12 @@
 
 import { type Offer, clusterButtons } from "./actions";
 import { DatabaseTab } from "./database";
-import { badge, card, facts, h, note, update } from "./dom";
+import { card, facts, h, note, update } from "./dom";
 import { address, bytes } from "./format";
 import { LogTab } from "./log";
 import { Plots } from "./plots";
 import { fragment, linkTo } from "./route";
+import { badges, operations, problems } from "./status";
 import { events, instances, regions, snapshots } from "./tables";
 import { drawTimeline } from "./timeline";
 import type { View } from "./view";
@@ -78,7 +79,14 @@ export class ClusterPage {
       ["Durable LSN", storage?.durable_lsn ?? "–"],
       ["Epoch", storage ? String(storage.epoch) : "–"],
     ]);
-    update(this.header, title(view), h("div", { class: "actions" }, ...clusterButtons(view, offer)), h("dl", { class: "facts" }, ...known), h("div", { class: "tabs" }, ...links));
+    update(
+      this.header,
+      title(view),
+      h("div", { class: "actions" }, ...clusterButtons(view, offer)),
+      h("div", { class: "operations" }, ...operations(cluster)),
+      h("dl", { class: "facts" }, ...known),
+      h("div", { class: "tabs" }, ...links),
+    );
     if (!shown.element.isConnected) this.body.replaceChildren(shown.element);
     shown.show(view, offer);
   }
@@ -93,8 +101,8 @@ function title({ cluster }: View): HTMLElement {
     "div",
     { class: "title" },
     h("h1", {}, cluster.DBClusterIdentifier),
-    badge(cluster.Status),
+    ...badges(cluster),
     ...cluster.TagList.map((tag) => h("span", { class: "tag" }, `${tag.Key}: ${tag.Value}`)),
-    ...cluster.StatusInfos.filter((info) => !info.Normal).map((info) => h("p", { class: "problem" }, info.Message)),
+    ...problems(cluster).map((info) => h("p", { class: "problem" }, info.Message)),
   );
 }

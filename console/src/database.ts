@@ -4,6 +4,7 @@ import { type Insight, type Load, type Lock, type Point, type Session, type Stat
 import { choice } from "./dialog";
 import { badge, card, field, h, note, table, update } from "./dom";
 import { duration, moment, number } from "./format";
+import { INSTANCE_HISTORY_SECONDS, PeriodChoice, shortHistory } from "./period";
 import { type Line, Plot } from "./plot";
 import { Source } from "./source";
 import type { View } from "./view";
@@ -18,7 +19,8 @@ const total = (load: Load) => Object.values(load).reduce((sum, value) => sum + v
 const heaviest = (load: Load) => Object.entries(load).sort((a, b) => b[1] - a[1]).map(([wait]) => wait);
 
 export class DatabaseTab {
-  private readonly period = choice([["300", "5 minutes"], ["3600", "1 hour"], ["21600", "6 hours"], ["86400", "24 hours"], ["604800", "7 days"]]);
+  private readonly period = new PeriodChoice(INSTANCE_HISTORY_SECONDS);
+  private readonly coverage = h("p", { class: "note" });
   private readonly order = choice([["load", "Load"], ["longest", "Longest run"]]);
   private readonly load = new Plot("Load by wait event", "on average", true);
   private readonly figures = [
@@ -29,23 +31,26 @@ export class DatabaseTab {
   ] as const;
   private readonly lists = h("div", { class: "content" });
   private readonly source = new Source(
-    [field("Period", this.period), field("Statements by", this.order)],
-    h("div", { class: "content" }, this.load.element, h("div", { class: "plots small" }, ...this.figures.map(([, plot]) => plot.element)), this.lists),
+    [this.period.element, field("Statements by", this.order)],
+    h("div", { class: "content" }, this.coverage, this.load.element, h("div", { class: "plots small" }, ...this.figures.map(([, plot]) => plot.element)), this.lists),
     {
-      ask: (instance) => insight(instance, this.period.value),
+      ask: (instance) => insight(instance, this.period.seconds),
       show: (answer) => this.draw(answer),
       // A longer period takes the instance more reading, and changes less.
-      pauseMs: () => Math.min(Math.max(Number(this.period.value), 1000), 60_000),
+      pauseMs: () => Math.min(Math.max(this.period.seconds, 1000), 60_000),
     },
   );
   readonly element = this.source.element;
 
   show(view: View): void {
-    this.source.follow(view);
+    this.source.follow(view, this.period.follow());
   }
 
   private draw(answer: Insight): void {
     const { load, step_seconds } = answer;
+    // The period begins within its first step, which may therefore be empty.
+    const first = answer.points.findIndex((point) => point.load);
+    update(this.coverage, (first < 0 || first > 1) && shortHistory(answer.points[first]?.time));
     // A bar reaches back from its point.
     const points = answer.points.map((point) => ({ ...point, time: point.time + step_seconds }));
     this.load.show(points, waitLines(load), total(load));

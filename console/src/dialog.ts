@@ -11,8 +11,8 @@ export interface Confirmation {
   verb: string;
   /** Whether it interrupts the database's clients. */
   disruptive?: boolean;
-  /** Returns the message to show afterwards. */
-  run: () => Promise<string>;
+  /** Returns the message to show afterwards. `closed` aborts when the dialog closes. */
+  run: (closed: AbortSignal) => Promise<string>;
 }
 
 export type Done = (message: string) => void;
@@ -23,6 +23,8 @@ export function confirm({ title, effect, fields, verb, disruptive, run }: Confir
   const cancel = button("Cancel", () => dialog.close());
   const form = h("form", {}, h("h2", { id: "dialog-title" }, title), h("p", {}, effect), ...fields, problem, h("div", { class: "actions" }, cancel, submit));
   const dialog = open(form);
+  const closed = new AbortController();
+  dialog.addEventListener("close", () => closed.abort());
   let running = false;
   form.addEventListener("submit", (event) => {
     event.preventDefault();
@@ -30,7 +32,7 @@ export function confirm({ title, effect, fields, verb, disruptive, run }: Confir
     running = true;
     problem.textContent = "";
     submit.setAttribute("aria-busy", "true");
-    run().then(
+    run(closed.signal).then(
       (message) => {
         dialog.close();
         done(message);
@@ -57,7 +59,7 @@ export function open(form: HTMLFormElement): HTMLDialogElement {
 /** Runs a deletion only once the name has been typed. */
 export function confirmDeletion(name: string, { effect, fields, run }: Pick<Confirmation, "effect" | "fields" | "run">, done: Done): void {
   const typed = h("input", { autocomplete: "off", spellcheck: "false" });
-  const checked = () => (typed.value.trim() === name ? run() : Promise.reject(new Error("The name does not match. Nothing was deleted.")));
+  const checked = (closed: AbortSignal) => (typed.value.trim() === name ? run(closed) : Promise.reject(new Error("The name does not match. Nothing was deleted.")));
   confirm({ title: `Delete ${name}`, effect, fields: [...fields, field(`Type ${name} to confirm`, typed)], verb: "Delete", disruptive: true, run: checked }, done);
   typed.focus();
 }

@@ -6,6 +6,7 @@ import type { Host, Overview } from "./api";
 import { badge, card, h, note, table } from "./dom";
 import { address, bytes, engine } from "./format";
 import { linkTo } from "./route";
+import { badges, operations, problems } from "./status";
 import { snapshots } from "./tables";
 import { allSnapshots } from "./view";
 
@@ -27,7 +28,7 @@ function clusters({ clusters }: Overview): HTMLElement {
   if (clusters.length === 0) return note("There is no cluster yet.");
   const rows = clusters.map((one) => [
     h("a", { href: linkTo(one.DBClusterIdentifier) }, one.DBClusterIdentifier),
-    badge(one.Status),
+    h("div", { class: "status" }, ...badges(one), ...operations(one), ...problems(one).filter((info) => info.StatusType === "cluster").map((info) => note(info.Message))),
     engine(one.Engine, one.EngineVersion),
     String(one.DBClusterMembers.length),
     h("code", {}, address(one.Endpoint, one.Port)),

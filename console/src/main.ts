@@ -3,6 +3,7 @@
 import { SignedOut, hasSession, overview, setSession } from "./api";
 import { reason } from "./format";
 import { Page } from "./page";
+import { CLUSTER_HISTORY_SECONDS, periodSeconds } from "./period";
 import { fragment } from "./route";
 import { askToSignIn } from "./sign-in";
 
@@ -37,7 +38,7 @@ async function watch(): Promise<string> {
       if (document.hidden) continue;
       try {
         const cluster = fragment("cluster") ?? "";
-        page.show(await overview(cluster), cluster);
+        page.show(await overview(cluster, periodSeconds(CLUSTER_HISTORY_SECONDS)), cluster);
       } catch (error) {
         if (error instanceof SignedOut) return error.message;
         page.showProblem(reason(error));

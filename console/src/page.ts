@@ -3,9 +3,10 @@
 import { offering } from "./actions";
 import { type Overview, setSession } from "./api";
 import { ClusterPage } from "./cluster";
-import { type Tone, brand, button, h, note, toneOf, update } from "./dom";
+import { type Child, type Tone, brand, button, h, note, toneOf, update } from "./dom";
 import { home } from "./home";
 import { linkTo } from "./route";
+import { percentDone } from "./status";
 import { select } from "./view";
 
 const NOTICE_MS = 30_000;
@@ -81,9 +82,11 @@ export class Page {
 }
 
 function links({ clusters }: Overview, selected: string | null | undefined): HTMLElement[] {
-  const link = (href: string, isCurrent: boolean, ...content: HTMLElement[]) => h("li", {}, h("a", { href, "aria-current": isCurrent ? "page" : "false" }, ...content));
-  const each = clusters.map(({ DBClusterIdentifier: name, Status: status }) =>
-    link(linkTo(name), name === selected, h("span", { class: `dot ${toneOf(status)}`, role: "img", "aria-label": status }), h("span", {}, name)),
-  );
-  return [link("#", !selected, h("span", {}, "Installation")), ...each];
+  const link = (href: string, isCurrent: boolean, ...content: Child[]) => h("li", {}, h("a", { href, "aria-current": isCurrent ? "page" : "false" }, ...content));
+  const each = clusters.map((cluster) => {
+    const { DBClusterIdentifier: name, Status: status } = cluster;
+    const [dot, percent] = [h("span", { class: `dot ${toneOf(status)}`, role: "img", "aria-label": status }), percentDone(cluster)];
+    return link(linkTo(name), name === selected, dot, h("span", {}, name), percent !== null && h("span", { class: "note" }, `${percent}%`));
+  });
+  return [link(linkTo(), !selected, h("span", {}, "Installation")), ...each];
 }

@@ -7,10 +7,15 @@ import { moment, number } from "./format";
 const [HEIGHT, STACKED_HEIGHT] = [130, 200];
 const DAY_SECONDS = 86_400;
 const SECONDS_MIN = 60;
+/** Seconds between the labels of the time axis. With uPlot's own, five minutes get only one. */
+const TICKS = [10, 30, 60, 120, 300, 600, 1200, 1800, ...[1, 2, 3, 6, 8, 12, 24, 48, 96].map((hours) => hours * 3600)];
 /** Readable on both the light and the dark background. */
 const COLOURS = ["#5273f0", "#d9822b", "#17a389", "#b05fd6", "#d6527c"];
 const COMPACT = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
 const AXIS = { stroke: "#7b8499", font: "11px system-ui, sans-serif", ticks: { show: false } };
+
+/** From and to, in seconds since 1970. */
+export type Span = [number, number];
 
 export interface Line<T> {
   label: string;
@@ -32,6 +37,7 @@ export class Plot {
   private readonly observer = new ResizeObserver(() => this.chart?.setSize(this.size()));
   private chart: uPlot | undefined;
   private labels = "";
+  private span: Span | undefined;
 
   constructor(
     title: string,
@@ -43,7 +49,9 @@ export class Plot {
     this.observer.observe(this.area);
   }
 
-  show<T extends { time: number }>(samples: T[], lines: Line<T>[], headline: number | null | undefined): void {
+  /** Without a span, the time axis fits the samples. */
+  show<T extends { time: number }>(samples: T[], lines: Line<T>[], headline: number | null | undefined, span?: Span): void {
+    this.span = span;
     update(this.headline, typeof headline === "number" ? `${headline < 10_000 ? number(headline) : COMPACT.format(headline)} ${this.unit}` : "–");
     const below = (sample: T, index: number) => (this.isStacked ? lines.slice(index + 1).reduce((sum, { value }) => sum + (value(sample) ?? 0), 0) : 0);
     const heights = ({ value }: Line<T>, index: number) =>
@@ -85,11 +93,11 @@ export class Plot {
       padding: [8, 28, 0, 0],
       cursor: { y: false, drag: { x: false, y: false } },
       scales: {
-        x: { range: (_, min, max) => [Math.min(min, max - SECONDS_MIN), max] },
+        x: { range: (_, min, max) => this.span ?? [Math.min(min, max - SECONDS_MIN), max] },
         y: { range: (_, __, max) => [0, max > 0 ? max * 1.15 : 1] },
       },
       axes: [
-        { ...AXIS, size: 24, space: 75, grid: { show: false }, values: (_, ticks) => clock(ticks) },
+        { ...AXIS, size: 24, space: 75, incrs: TICKS, grid: { show: false }, values: (_, ticks) => clock(ticks) },
         { ...AXIS, size: 44, space: 22, grid: { stroke: "#7b849926", width: 1 }, values: (_, ticks) => ticks.map((tick) => COMPACT.format(tick)) },
       ],
       series: [{ label: "Time" }, ...series],

@@ -28,10 +28,11 @@ export class Source<T> {
     this.element = h("div", { class: "content" }, bar, this.problem, content);
   }
 
-  follow({ members }: View): void {
+  /** `isOutdated` asks again at once. */
+  follow({ members }: View, isOutdated = false): void {
     const writerFirst = [...members].sort((a, b) => Number(b.isWriter) - Number(a.isWriter));
     setOptions(this.instance, writerFirst.map(({ DBInstanceIdentifier: name, isWriter }) => [name, `${name} (${isWriter ? "writer" : "replica"})`]));
-    if (this.instance.value !== this.latest.instance || Date.now() >= this.latest.due) void this.refresh();
+    if (isOutdated || this.instance.value !== this.latest.instance || Date.now() >= this.latest.due) void this.refresh();
   }
 
   private async refresh(): Promise<void> {

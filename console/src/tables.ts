@@ -3,12 +3,15 @@
 import type { Offer } from "./actions";
 import { deleteSnapshot, restoreSnapshot } from "./actions/copies";
 import { deleteInstance, resize } from "./actions/instances";
+import { awaitingReboot, reboot, rebootObstacle, rebootPending } from "./actions/reboot";
 import type { Overview, Snapshot } from "./api";
 import { badge, h, note, table } from "./dom";
 import { address, moment, number } from "./format";
+import { rebootMark } from "./status";
 import type { View } from "./view";
 
-export function instances({ members }: View, offer: Offer): HTMLElement[] {
+export function instances(view: View, offer: Offer): HTMLElement[] {
+  const { members } = view;
   if (members.length === 0) return [note("The cluster has no instance. The first one becomes its writer.")];
   const rows = members.map((one) => [
     h("strong", {}, one.DBInstanceIdentifier),
@@ -18,10 +21,20 @@ export function instances({ members }: View, offer: Offer): HTMLElement[] {
     one.DBInstanceClass,
     h("code", {}, address(one.Endpoint?.Address, one.Endpoint?.Port)),
     one.isWriter || one.lagMs === undefined ? "–" : `${number(one.lagMs)} ms`,
-    h("div", { class: "actions" }, offer("Resize", (done) => resize(one, done)), offer("Delete", (done) => deleteInstance(one, done))),
+    h(
+      "div",
+      { class: "actions" },
+      // The mark's place stays, so that the focus does not move to another button when it goes.
+      h("span", { class: "mark" }, one.isRebootPending && rebootMark()),
+      offer("Reboot", (done) => reboot(view, one, done), rebootObstacle(one)),
+      offer("Resize", (done) => resize(one, done)),
+      offer("Delete", (done) => deleteInstance(one, done)),
+    ),
   ]);
   const problems = new Set(members.flatMap((one) => one.StatusInfos.map((info) => info.Message)));
-  return [table(["Name", "Role", "Zone", "Status", "Class", "Address", "Lag", ""], rows), ...[...problems].map(note)];
+  const waiting = awaitingReboot(view).length;
+  const all = waiting > 1 ? [note(`${waiting} instances have changed settings that wait for a reboot.`), offer("Reboot all pending", (done) => rebootPending(view, done))] : [];
+  return [table(["Name", "Role", "Zone", "Status", "Class", "Address", "Lag", ""], rows), h("div", { class: "actions pending" }, ...all), ...[...problems].map(note)];
 }
 
 export function snapshots(overview: Overview, all: Snapshot[], offer: Offer): HTMLElement {

@@ -1,9 +1,11 @@
 // The selected cluster's share of an overview.
 
 import type { Cluster, Instance, Overview, Snapshot } from "./api";
+import { pendingReboots } from "./status";
 
 export interface Member extends Instance {
   isWriter: boolean;
+  isRebootPending: boolean;
   lagMs: number | undefined;
 }
 
@@ -14,14 +16,15 @@ export interface View extends Overview {
 }
 
 export function select(overview: Overview): View | undefined {
-  const { selected, clusters, instances, snapshots, samples } = overview;
+  const { selected, clusters, instances, snapshots, latest } = overview;
   const cluster = clusters.find((one) => one.DBClusterIdentifier === selected);
   if (!cluster) return undefined;
   const writer = cluster.DBClusterMembers.find((one) => one.IsClusterWriter)?.DBInstanceIdentifier;
-  const lags = new Map(Object.entries(samples.at(-1)?.lag_ms ?? {}));
+  const lags = new Map(Object.entries(latest?.lag_ms ?? {}));
+  const pending = pendingReboots(cluster);
   const members = instances
     .filter((one) => one.DBClusterIdentifier === selected)
-    .map((one) => ({ ...one, isWriter: one.DBInstanceIdentifier === writer, lagMs: lags.get(one.DBInstanceIdentifier) }));
+    .map((one) => ({ ...one, isWriter: one.DBInstanceIdentifier === writer, isRebootPending: pending.includes(one.DBInstanceIdentifier), lagMs: lags.get(one.DBInstanceIdentifier) }));
   const ownSnapshots = snapshots.filter((one) => one.DBClusterIdentifier === selected && one.Status === "available");
   return { ...overview, cluster, members, ownSnapshots };
 }

@@ -12,6 +12,20 @@ const [binary, directory, suite] = process.argv.slice(2);
 const sixfold = (...args) => execFileSync(binary, [...args, "--dir", directory], { encoding: "utf8" });
 const settings = JSON.parse(sixfold("dev", "env", "--json"));
 const url = settings.AWS_ENDPOINT_URL;
+const dialog = page.getByRole("dialog");
+
+/** Runs the checks while `change` edits every overview on its way to the page.
+ * @type {(change: (overview: any) => void, checks: () => Promise<void>) => Promise<void>} */
+async function withOverview(change, checks) {
+  await page.route("**/console/overview?*", async (route) => {
+    const response = await route.fetch();
+    const json = await response.json();
+    if (response.ok()) change(json);
+    await route.fulfill({ response, json });
+  });
+  await checks();
+  await page.unrouteAll({ behavior: "wait" });
+}
 
 async function signInAndLoseAZone() {
   assert.equal((await page.request.get(`${url}/console/overview`)).status(), 401);
@@ -45,6 +59,96 @@ async function signInAndLoseAZone() {
   await card("Zones").getByText("6 of 6 copies").waitFor();
 }
 
+async function rebootForAParameter() {
+  const [row, mark] = [card("Instances").getByRole("row", { name: "local-1" }), page.locator(".title").getByText("pending reboot")];
+  sixfold("cluster", "modify", "main", "--set", "max_files_per_process=900");
+  await row.getByText("pending reboot").waitFor();
+  await mark.waitFor();
+  await stage("pending-reboot");
+  await row.getByRole("button", { name: "Reboot" }).press("Enter");
+  await dialog.getByText("the cluster takes no writes until it is back").waitFor();
+  await stage("reboot");
+  await press("Reboot");
+  await card("Events").getByText("DB instance is restarting").waitFor();
+  await mark.waitFor({ state: "detached" });
+  await instance("local-1", /Writer.*available/);
+  assert.equal(await sql("show max_files_per_process"), "900");
+  await row.locator(":focus").getByText("Reboot").waitFor();
+}
+
+async function chooseAPeriod() {
+  const [period, short] = [page.getByLabel("Period"), page.getByText("This period has no history before")];
+  await period.selectOption("24 hours");
+  await page.getByText("Each point covers 4 min").waitFor();
+  await page.reload();
+  await short.waitFor();
+  assert.equal(await period.inputValue(), "86400");
+  await page.getByRole("link", { name: "Database" }).click();
+  await card("Load by wait event").waitFor();
+  assert.equal(await period.inputValue(), "86400");
+  await Promise.all([page.waitForResponse(/insight.*seconds=604800/), period.selectOption("7 days")]);
+  await short.waitFor();
+  await page.getByRole("link", { name: "Overview" }).click();
+  await card("Commits").waitFor();
+  assert.equal(await period.inputValue(), "86400", "the longest that the API server keeps");
+  await period.selectOption("5 minutes");
+
+  const headers = { Authorization: `Bearer ${await page.evaluate("sessionStorage.getItem('sixfold-token')")}` };
+  /** @type {(query: string) => Promise<import("playwright-core").APIResponse>} */
+  const ask = (query) => page.request.get(`${url}/console/overview?${query}`, { headers });
+  assert.equal((await (await ask("")).json()).step_seconds, 1);
+  assert.equal((await ask("seconds=86401")).status(), 400);
+}
+
+/** A real operation may end between two refreshes, so these are put into the server's answers. */
+async function followAnOperation() {
+  const running = { StatusType: "operation", Normal: true, Status: "restore", Message: `step 2 of 4, copy the volume: ${MARKUP}` };
+  let state = { StatusInfos: [running], PercentProgress: "25" };
+  const [bar, header] = [page.getByRole("progressbar", { name: "Progress of the restore" }), page.locator("header")];
+  await withOverview(
+    (overview) => Object.assign(overview.clusters[0], state),
+    async () => {
+      await header.getByText(running.Message).waitFor();
+      assert.equal(await bar.getAttribute("value"), "25");
+      assert.equal(await page.locator("main img").count(), 0);
+      await stage("operation");
+      state = { StatusInfos: [{ ...running, Normal: false, Message: "run the command again to resume it" }], PercentProgress: "50" };
+      await page.getByRole("link", { name: "Installation" }).click();
+      await card("Clusters").getByRole("row", { name: /main.*restore interrupted.*50%.*to resume it/ }).waitFor();
+      await stage("operation-interrupted");
+      state = { StatusInfos: [{ StatusType: "cluster", Normal: false, Message: "the restore has failed" }], PercentProgress: undefined };
+      await card("Clusters").getByText("the restore has failed").waitFor();
+      assert.equal(await bar.count(), 0);
+    },
+  );
+  await open("main");
+}
+
+async function rebootAllThatWait() {
+  const rebooted = [];
+  let isFailing = true;
+  await page.route("**/console/actions", (route) => {
+    const { Action, DBInstanceIdentifier } = route.request().postDataJSON();
+    if (Action === "RebootDBInstance") rebooted.push(DBInstanceIdentifier);
+    const failed = { DBInstances: [{ DBInstanceStatus: "failed", StatusInfos: [] }] };
+    return isFailing && Action === "DescribeDBInstances" ? route.fulfill({ json: failed }) : route.continue();
+  });
+  sixfold("cluster", "modify", "main", "--set", "max_files_per_process=800");
+  await button("Reboot all pending").press("Enter");
+  await stage("reboot-all");
+  await press("Reboot");
+  await dialog.getByText("local-1 is failed, so the instances after it were not rebooted").waitFor();
+  isFailing = false;
+  await press("Reboot");
+  await dialog.waitFor({ state: "detached" });
+  await page.unrouteAll({ behavior: "wait" });
+  assert.deepEqual(rebooted, ["local-1", "local-1", "main-2"], "the writer waits until the replica is back");
+  await page.locator(".title").getByText("pending reboot").waitFor({ state: "detached" });
+  await instance("main-2", /Writer.*available/);
+  await instance("local-1", /Replica.*available/);
+  assert.equal(await sql("show max_files_per_process"), "800");
+}
+
 async function loseTheQuorumAndTheControlPlane() {
   const [title, lost] = [page.locator(".title"), ["b2", "c1", "c2"]];
   for (const node of lost) sixfold("dev", "kill", node);
@@ -69,7 +173,7 @@ async function addAReplicaAndFailOver() {
   await press("Add replica");
   await page.getByLabel("Name").fill("<b>");
   await page.keyboard.press("Enter");
-  await page.getByRole("dialog").getByText("`<b>` is not a valid identifier").waitFor();
+  await dialog.getByText("`<b>` is not a valid identifier").waitFor();
   await page.getByLabel("Name").fill("main-2");
   await page.keyboard.press("Enter");
   await instance("main-2", /Replica.*available/);
@@ -133,9 +237,10 @@ async function loseAReadOnlyKey() {
   await signIn(id, secret);
   await card("Zones").waitFor();
   assert.ok(await button("Clone").isDisabled());
+  assert.ok(await button("Reboot").first().isDisabled());
   sixfold("access-key", "delete", id);
   await page.getByText("The session has ended").waitFor();
 }
 
-const more = [addAReplicaAndFailOver, watchALoadWithAZoneDown, restoreAndClone, loseTheQuorumAndTheControlPlane, loseAReadOnlyKey];
-await run(url, [signInAndLoseAZone, ...(suite === "full" ? more : [])]);
+const more = [addAReplicaAndFailOver, rebootAllThatWait, watchALoadWithAZoneDown, restoreAndClone, loseTheQuorumAndTheControlPlane, loseAReadOnlyKey];
+await run(url, [signInAndLoseAZone, rebootForAParameter, chooseAPeriod, followAnOperation, ...(suite === "full" ? more : [])]);
