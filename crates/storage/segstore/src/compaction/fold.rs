@@ -4,6 +4,8 @@
 //! above about [`crate::Options::fold_parts`] parts gets an image (S8). What the engine refuses stays
 //! as it is while a marker could hold it, and then becomes one (S11): the page is not served from a guess.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use types::unbuildable::{self, Marker};
 use types::{Engine, Lsn, PageKey};
 
@@ -172,6 +174,24 @@ impl Folder<'_> {
         Some(Version { what: What::Image(page.into()), ..last.clone() })
     }
 
+    /// Whether a chain that is too short for an image ends with one anyway. A read applies the parts of all delta layers, and
+    /// a flush does not know how many the older ones have. So a chain is drawn with the chance of its share of the interval.
+    fn is_drawn(&self, key: &PageKey, versions: &[Version], interval: usize) -> bool {
+        let is_unsettled_part = |version: &Version| {
+            matches!(version.what, What::Apply(_)) && version.span.end > self.low_water
+        };
+        let parts = versions.iter().rev().take_while(|version| is_unsettled_part(version)).count();
+        let Some(last) =
+            versions.last().filter(|_| (self.fold_parts + 1..=interval).contains(&parts))
+        else {
+            return false;
+        };
+        let mut hasher = DefaultHasher::new();
+        (key, last.span.end).hash(&mut hasher);
+        versions.iter().all(|version| matches!(version.what, What::Apply(_)))
+            && hasher.finish() % (interval as u64) < parts as u64
+    }
+
     /// Puts images between the parts of a chain that is long although reads may still want every
     /// version of it, and in the place of large parts.
     fn add_images(
@@ -183,7 +203,9 @@ impl Folder<'_> {
     ) -> Vec<Version> {
         let interval = self.fold_parts * UNSETTLED_FOLDS;
         let is_part = |version: &&Version| matches!(version.what, What::Apply(_));
-        if versions.iter().filter(is_part).count() <= interval && !versions.iter().any(is_large) {
+        let ends_with_image = !whole && self.is_drawn(key, &versions, interval);
+        let is_short = versions.iter().filter(is_part).count() <= interval;
+        if is_short && !ends_with_image && !versions.iter().any(is_large) {
             return versions;
         }
         let Some(mut page) = (if whole { Some(Vec::new()) } else { self.below(key) }) else {
@@ -216,7 +238,8 @@ impl Folder<'_> {
             // An earlier fold may have put the image there already.
             let has_image =
                 versions.get(at + 1).is_some_and(|next| next.place() == version.place());
-            if since >= interval && !has_image {
+            let is_due = since >= interval || ends_with_image && at + 1 == versions.len();
+            if is_due && !has_image {
                 let what = What::Image(page.clone().into());
                 out.push(Version { what, ..version.clone() });
                 since = 0;

@@ -11,9 +11,12 @@ use crate::pages::{Cursor, Layers, PageFile};
 use crate::segment::Segment;
 use crate::store::{ScanPage, Store};
 
+/// What a key counts for that turns out to have no page. Finding that out takes as long as reading a small one.
+const ABSENT_KEY_BYTES: usize = 256;
+
 impl Store {
     /// Pages that exist in `from..to`, in key order, up to about `bytes_max`, and the first key not
-    /// looked at (`None` at the end of the range).
+    /// looked at (`None` at the end of the range). Among many deleted pages it may end before it has found any.
     ///
     /// # Errors
     /// Forgotten, damaged, or no such segment.
@@ -45,7 +48,7 @@ impl Store {
                 Ok(None) => return Ok((out, (keys.to < *to).then_some(keys.to))),
                 Err(error) => break error,
             };
-            if bytes >= bytes_max && !out.is_empty() {
+            if bytes >= bytes_max.max(1) {
                 return Ok((out, Some(key)));
             }
             match self.page(&segment, &key, read_point) {
@@ -53,7 +56,7 @@ impl Store {
                     bytes += page.len() + PageKey::SIZE + 16;
                     out.push((key, version, page));
                 }
-                Ok(None) => {}
+                Ok(None) => bytes += ABSENT_KEY_BYTES,
                 Err(error) => break error,
             }
             keys.reached = after(&key);

@@ -106,6 +106,46 @@ fn many_overlapping_deletions_hide_the_same_pages_in_memory_and_in_files() {
     model.check(&store, PAGES, &[Lsn::MAX]);
 }
 
+#[test]
+fn a_scan_through_deleted_pages_ends_early_and_goes_on() {
+    const PAGES: u64 = 400;
+    let store = create(&MemDisk::new(), flushed_by_hand());
+    let mut model = Model::new();
+    let put = |number: u64| Change::Put(key(number), vec![7; 8].into());
+    flush(&store, &mut model, (0..PAGES).map(|at| (vec![put(at)], body(at, 9))).collect());
+    let gone = vec![Change::Delete { from: key(0), to: key(PAGES - 1) }];
+    store.append(&[batch_entry(model.batch(vec![(gone, body(0, 9))]))]).expect("appends");
+
+    let (pages, next) = store.scan(SEGMENT, &key(0), &key(PAGES), Lsn::MAX, 2560).expect("scans");
+    assert_eq!((pages, next), (Vec::new(), Some(key(10))));
+    let found: Vec<_> = scan(&store, Lsn::MAX).into_iter().map(|(key, ..)| key).collect();
+    assert_eq!(found, [key(PAGES - 1)]);
+}
+
+#[test]
+fn a_read_above_a_held_mark_applies_few_of_the_parts_in_all_delta_layers() {
+    const PAGES: u64 = 8;
+    const LAYERS: u64 = 16;
+    // Too few for an image by themselves, which takes 128.
+    const PARTS: u64 = 64;
+    let store = create(&MemDisk::new(), flushed_by_hand());
+    let mut model = Model::new();
+    let put = |number: u64| vec![Change::Put(key(number), noise(number, 600))];
+    flush(&store, &mut model, (0..PAGES).map(|at| (put(at), body(at, 9))).collect());
+    let mut points = Vec::new();
+    for layer in 0..LAYERS {
+        let parts = (0..PAGES * PARTS).map(|at| (vec![apply(at % PAGES)], body(layer + at, 9)));
+        store.append(&[batch_entry(model.batch(parts.collect()))]).expect("appends");
+        model.settle(Lsn::ZERO);
+        store.advance(SEGMENT, &model.report());
+        assert!(store.flush_segment(SEGMENT).expect("flushes"));
+        points.push(model.report().vdl.end);
+    }
+    model.check(&store, PAGES, &points);
+    let applied = store.stats().cold_parts_max;
+    assert!(applied <= LAYERS * PARTS * 5 / 8, "{applied} parts");
+}
+
 fn flushed_by_hand() -> Options {
     let never = 1 << 40;
     Options {
