@@ -22,6 +22,8 @@ use crate::catalog::{Catalog, FIRST_GROUP, lock};
 
 /// Pages in one request.
 const BATCH_PAGES: usize = 64;
+/// A batch that fails is halved, down to this.
+const SMALL_BATCH_PAGES: usize = 4;
 /// Requests at once. Nodes build pages from their redo, and several share that work.
 const READERS: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -257,6 +259,13 @@ impl Storage {
             }
             self.stats.retries.fetch_add(1, Relaxed);
             std::thread::sleep(RETRY_AFTER);
+            // Busy nodes may need longer for so many pages than a read may take.
+            if keys.len() > SMALL_BATCH_PAGES {
+                let (first, second) = keys.split_at(keys.len() / 2);
+                return Ok(
+                    [self.read(group, first, stop)?, self.read(group, second, stop)?].concat()
+                );
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use types::Lsn;
 use super::binlog::FIRST_EVENT_AT;
 use super::feed::{Feed, Sockets};
 use super::pin::Pinned;
-use super::policy::WastedStart;
+use super::policy::{Trend, WastedStart};
 use super::retire;
 use super::stream::{self, Stream};
 use super::tail::Tail;
@@ -40,7 +40,7 @@ impl std::fmt::Display for CannotStart {
 }
 
 /// A directory that is deleted when this is dropped.
-struct Home(PathBuf);
+pub struct Home(PathBuf);
 
 impl Drop for Home {
     fn drop(&mut self) {
@@ -61,8 +61,9 @@ pub struct Follower {
     /// How long its start took.
     pub start_time: Duration,
     pub wasted_start: WastedStart,
+    pub trend: Mutex<Trend>,
     sockets: Arc<Sockets>,
-    _home: Home,
+    pub home: Arc<Home>,
 }
 
 impl Follower {
@@ -99,8 +100,9 @@ impl Follower {
             progress,
             start_time: begun.elapsed(),
             wasted_start: WastedStart::default(),
+            trend: Mutex::default(),
             sockets: Arc::new(sockets),
-            _home: home,
+            home: Arc::new(home),
         };
         tracing::info!(pin = %at, ms = follower.start_time.as_millis(), "MariaDB has started on the volume");
         follower

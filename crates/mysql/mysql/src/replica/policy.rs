@@ -5,6 +5,13 @@ use std::time::Duration;
 /// A new server is started when one transaction takes this long, or at this lag.
 const STUCK_MAX: Duration = Duration::from_millis(300);
 const LAG_MAX: Duration = Duration::from_secs(5);
+/// While its cache is being filled, replay waits for pages, and so would a successor's. Only this lag counts then.
+const COLD_LAG_MAX: Duration = Duration::from_secs(15);
+/// Clients stay on a server that is stuck for up to this long, while its successor's cache is being filled.
+const WAITING_STUCK_MAX: Duration = Duration::from_secs(1);
+/// A server is gaining if its lag falls by so much in this time.
+const GAIN_MIN: Duration = Duration::from_millis(300);
+const TREND_EVERY: Duration = Duration::from_secs(3);
 /// Clients that were passed to a server have arrived by then.
 const ARRIVED_AFTER: Duration = Duration::from_secs(1);
 /// The lag at which a draining server closes idle connections, and the others between transactions.
@@ -28,6 +35,27 @@ impl WastedStart {
     /// work, such as a table scan for each row.
     fn allowance(self, backlog_bytes: u32) -> Duration {
         self.time * backlog_bytes.min(self.backlog_bytes) / self.backlog_bytes.max(1)
+    }
+}
+
+/// Whether a server's lag is falling, as when it makes up for its start.
+#[derive(Clone, Copy, Default)]
+pub struct Trend {
+    /// The last sample: the server's age, and its lag then.
+    last: Option<(Duration, Duration)>,
+    is_rising: bool,
+}
+
+impl Trend {
+    pub fn observe(&mut self, age: Duration, lag: Duration) {
+        if self.last.is_none_or(|(at, _)| age >= at + TREND_EVERY) {
+            self.is_rising = self.last.is_some_and(|(_, before)| lag + GAIN_MIN > before);
+            self.last = Some((age, lag));
+        }
+    }
+
+    pub fn is_gaining(self) -> bool {
+        !self.is_rising
     }
 }
 
@@ -59,6 +87,10 @@ pub struct Facts {
     pub wasted_start: WastedStart,
     pub has_stopped: bool,
     pub is_over_cache: bool,
+    /// It is still getting its predecessor's cache.
+    pub is_warming: bool,
+    /// See [`Trend`].
+    pub is_gaining: bool,
     /// Of its pin.
     pub age: Duration,
     pub cost: Cost,
@@ -96,8 +128,20 @@ impl Facts {
 
     /// Whether a new server would probably be current sooner.
     pub fn is_slow(&self) -> bool {
-        self.stuck_for > STUCK_MAX.max(self.wasted_start.allowance(self.backlog_bytes))
-            || self.lag > LAG_MAX.max(2 * self.start_time)
+        if self.is_warming {
+            return self.lag > COLD_LAG_MAX.max(2 * self.start_time);
+        }
+        self.is_behind(STUCK_MAX)
+    }
+
+    /// Whether clients are better off here than on a successor with a cold cache.
+    pub fn can_wait_for_successor(&self) -> bool {
+        !self.has_stopped && !self.is_behind(WAITING_STUCK_MAX) && self.cost.spent() < 1.0
+    }
+
+    fn is_behind(&self, stuck_max: Duration) -> bool {
+        self.stuck_for > stuck_max.max(self.wasted_start.allowance(self.backlog_bytes))
+            || !self.is_gaining && self.lag > LAG_MAX.max(2 * self.start_time)
     }
 
     /// For a server that was replaced so long ago.
@@ -150,6 +194,31 @@ mod tests {
         let wasted_start = WastedStart { time: long, backlog_bytes: 4 << 20 };
         let is_slow = |backlog_bytes| Facts { wasted_start, backlog_bytes, ..stuck }.is_slow();
         assert_eq!([60_000, 3 << 20, 9 << 20].map(is_slow), [true, false, false]);
+    }
+
+    #[test]
+    fn a_short_stall_neither_replaces_a_cold_server_nor_switches_to_one() {
+        let stuck = |ms, is_warming| Facts {
+            stuck_for: Duration::from_millis(ms),
+            is_warming,
+            ..Facts::default()
+        };
+        assert!(stuck(600, false).is_slow());
+        assert!(stuck(600, false).can_wait_for_successor());
+        assert!(!stuck(1500, false).can_wait_for_successor());
+        assert!(!stuck(2500, true).is_slow());
+        assert!(Facts { lag: Duration::from_secs(16), ..stuck(0, true) }.is_slow());
+    }
+
+    #[test]
+    fn a_server_that_lags_stays_while_it_gains() {
+        let mut trend = Trend::default();
+        let is_slow = [(0, 12), (3, 10), (4, 11), (6, 8), (9, 8)].map(|(age, lag)| {
+            let lag = Duration::from_secs(lag);
+            trend.observe(Duration::from_secs(age), lag);
+            Facts { lag, is_gaining: trend.is_gaining(), ..Facts::default() }.is_slow()
+        });
+        assert_eq!(is_slow, [false, false, false, false, true]);
     }
 
     #[test]

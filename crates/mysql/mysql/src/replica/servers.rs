@@ -11,7 +11,7 @@ use daemon::{ReplicaHeartbeat, directory, role};
 use innodb::page::PAGE_BYTES;
 use types::Lsn;
 
-use super::follow::Follower;
+use super::follow::{Follower, Home};
 use super::hold::Holds;
 use super::pin::{NoBinlog, Pinned, Pins};
 use super::policy::{Drain, Facts, WastedStart};
@@ -44,6 +44,8 @@ pub struct Servers<'a> {
     current: Follower,
     /// Oldest first, each with when it was replaced.
     draining: Vec<(Follower, Instant)>,
+    /// Keeps the files from which the current server is getting its cache, also after their server has ended.
+    cache_source: Option<Arc<Home>>,
 }
 
 /// Fails when all servers must end, however far they have got.
@@ -59,6 +61,10 @@ pub fn check(heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<()> {
 fn has_caught_up(follower: &Follower) -> bool {
     let progress = lock(&follower.progress);
     progress.stopped.is_none() && progress.lag(Instant::now()).is_some_and(|lag| lag < CAUGHT_UP)
+}
+
+fn is_warming(follower: &Follower) -> bool {
+    !follower.server.board.is_warm.load(Relaxed) && follower.started.elapsed() < WARM_WITHIN
 }
 
 impl<'a> Servers<'a> {
@@ -80,8 +86,16 @@ impl<'a> Servers<'a> {
         heartbeat.set(|beat| "starting".clone_into(&mut beat.state));
         let current = Follower::start(host, (pinned, &members), None, &|| check(heartbeat))?;
         directory::sweep_later(&host.config.dir)?;
-        let servers =
-            Servers { host, heartbeat, port, members, region, current, draining: Vec::new() };
+        let servers = Servers {
+            host,
+            heartbeat,
+            port,
+            members,
+            region,
+            current,
+            draining: Vec::new(),
+            cache_source: None,
+        };
         servers.catch_up(&servers.current, &|| false)?;
         servers.publish()?;
         heartbeat.set(|beat| "ready".clone_into(&mut beat.state));
@@ -133,13 +147,16 @@ impl<'a> Servers<'a> {
         let pinned = Pinned::now(self.host, &self.members, &|| self.report())?;
         let cache = Some(self.current.cache.clone());
         let next = Follower::start(self.host, (pinned, &self.members), cache, &|| self.report())?;
-        self.warm_up(&next)?;
-        self.catch_up(&next, &|| {
-            let progress = lock(&next.progress);
-            progress.polled.is_some()
-                && progress.applied_at > lock(&self.current.progress).applied_at
-        })?;
-        if self.defect().is_none() && has_caught_up(&self.current) {
+        let mut is_needless = self.warm_up(&next)?;
+        if !is_needless {
+            self.catch_up(&next, &|| {
+                let progress = lock(&next.progress);
+                progress.polled.is_some()
+                    && progress.applied_at > lock(&self.current.progress).applied_at
+            })?;
+            is_needless = self.has_recovered();
+        }
+        if is_needless {
             tracing::info!("the running server has caught up first");
             self.current.wasted_start = WastedStart { time: next.start_time, backlog_bytes };
             return Ok(());
@@ -153,24 +170,27 @@ impl<'a> Servers<'a> {
             "new connections go to the new server"
         );
         old.shrink();
+        self.cache_source = Some(Arc::clone(&old.home));
         self.draining.push((old, Instant::now()));
         self.publish()
     }
 
-    /// Waits for the successor's cache, as long as that keeps no client on old rows.
-    fn warm_up(&self, next: &Follower) -> anyhow::Result<()> {
-        let can_wait = || {
-            let facts = self.facts(&self.current);
-            !facts.has_stopped && !facts.is_slow() && facts.cost.spent() < 1.0
-        };
-        while !next.server.board.is_warm.load(Relaxed)
-            && next.started.elapsed() < WARM_WITHIN
-            && can_wait()
-        {
+    /// Whether the current server needs no successor after all.
+    fn has_recovered(&self) -> bool {
+        self.defect().is_none() && has_caught_up(&self.current)
+    }
+
+    /// Waits for the successor's cache, as long as that keeps no client on old rows. Returns whether the current server
+    /// recovered meanwhile.
+    fn warm_up(&self, next: &Follower) -> anyhow::Result<bool> {
+        while is_warming(next) && self.facts(&self.current).can_wait_for_successor() {
+            if self.has_recovered() {
+                return Ok(true);
+            }
             self.report()?;
             std::thread::sleep(LOOK_EVERY);
         }
-        Ok(())
+        Ok(false)
     }
 
     fn catch_up(&self, follower: &Follower, is_enough: &dyn Fn() -> bool) -> anyhow::Result<()> {
@@ -223,6 +243,7 @@ impl<'a> Servers<'a> {
     }
 
     fn drain(&mut self) {
+        self.cache_source.take_if(|_| !is_warming(&self.current));
         let low_water =
             self.heartbeat.writer().and_then(|writer| writer.low_water_mark).unwrap_or(Lsn::ZERO);
         let mut resident = self.current.server.board.resident_pages.load(Relaxed);
@@ -260,8 +281,11 @@ impl<'a> Servers<'a> {
     fn facts(&self, follower: &Follower) -> Facts {
         let (progress, board, now) =
             (lock(&follower.progress), &follower.server.board, Instant::now());
+        let lag = progress.lag(now).unwrap_or_default();
+        let mut trend = lock(&follower.trend);
+        trend.observe(follower.started.elapsed(), lag);
         Facts {
-            lag: progress.lag(now).unwrap_or_default(),
+            lag,
             stuck_for: progress.stuck_for(now),
             start_time: follower.start_time,
             backlog_bytes: progress.backlog_bytes(),
@@ -269,6 +293,8 @@ impl<'a> Servers<'a> {
             has_stopped: progress.stopped.is_some(),
             is_over_cache: board.private_pages.load(Relaxed)
                 > cache_pages(self.host).max(PRIVATE_PAGES_MIN),
+            is_warming: is_warming(follower),
+            is_gaining: trend.is_gaining(),
             age: follower.started.elapsed(),
             cost: self.holds().cost(follower.pin),
             hold_time: self.host.settings.replica.hold_time,
