@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Files with ambiguous citations, and how many. Name the crate when you touch one; never add to the list.
 const AMBIGUOUS: &[(&str, usize)] = &[
-    ("crates/cluster/admin/README.md", 1),
     ("crates/common/types/src/limits.rs", 1),
     ("crates/mysql/mysql-shim/src/cache.rs", 1),
     ("crates/mysql/mysql-shim/src/clients.rs", 2),

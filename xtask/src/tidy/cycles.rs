@@ -13,6 +13,7 @@ const ACYCLIC: &[&str] = &[
     "cluster/admin",
     "cluster/control",
     "cluster/installation",
+    "cluster/rds",
     "local",
     "storage/node",
     "instance/daemon",

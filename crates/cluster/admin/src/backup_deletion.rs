@@ -11,8 +11,9 @@ use registry::{Client, DocumentWrite, NameSuffix, text};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use crate::api_records::{API_RECORDS, check_not_copied, is_needed_by, needs_moments_of};
 use crate::names::history;
+use crate::records::operations::{is_needed_by, needs_moments_of};
+use crate::records::snapshots::{self, Status, check_not_copied};
 use crate::{Progress, wait_for};
 
 /// An archiver has ten seconds for its last uploads.
@@ -52,6 +53,19 @@ pub struct DeletedBackup {
     pub kept_snapshots: Vec<String>,
     /// When a restore last read it, if what that needs remains.
     pub kept_for_restore_time: Option<String>,
+}
+
+impl DeletedBackup {
+    /// The event that reports the deletion of a cluster's backups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event(all: &[DeletedBackup]) -> String {
+        let pinned = all.iter().find(|backup| backup.kept_for_restore_time.is_some());
+        let rest = pinned.map(|backup| {
+            format!(", but for what a restore may need; see `sixfold backup delete {}`", backup.id)
+        });
+        format!("Automated backups deleted{}", rest.unwrap_or_default())
+    }
 }
 
 impl std::fmt::Display for DeletedBackup {
@@ -225,12 +239,9 @@ fn delete_one(
 
 /// Without the volume's backup, the RDS API cannot tell its snapshots from those at an earlier location.
 fn remove_snapshot_records(control: &Client, id: VolumeId, began: Time) -> anyhow::Result<()> {
-    for record in control.documents(API_RECORDS)? {
-        let value = &record.value;
-        let is_gone = value["volume"] == id.to_string()
-            && value["status"] == "available"
-            && value["time"].as_i64().is_none_or(|time| time >= began.0);
-        if is_gone {
+    for record in snapshots::all(control)? {
+        let snapshot = &record.value;
+        if snapshot.volume == id && snapshot.status == Status::Available && snapshot.time >= began {
             remove_document(control, record.key)?;
         }
     }
@@ -303,6 +314,11 @@ impl ClusterBackup {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The volume that had the cluster's name.
+    pub(crate) fn current_volume(&self) -> Option<VolumeId> {
+        self.volumes.last().copied()
     }
 
     /// Whether all of the cluster's volumes have been deleted.

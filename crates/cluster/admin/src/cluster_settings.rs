@@ -2,8 +2,9 @@
 
 pub use agent::master_user;
 use engine::ParameterCheck;
+use registry::annotations::INHERITED_MASTER;
 use registry::sizes::Size;
-use registry::{Client, DbCluster, EngineVersion, INHERITED_MASTER, Parameters};
+use registry::{Client, DbCluster, EngineVersion, Parameters};
 
 use crate::{Progress, engines};
 
@@ -66,6 +67,32 @@ pub fn installed_engines(control: &Client) -> Result<Vec<EngineVersion>, registr
 /// The name of a cluster's master user: its own, or the one that a copy has from its source.
 #[must_use]
 pub fn master_name(cluster: &DbCluster) -> Option<&str> {
-    let own = cluster.master.as_ref().map(|master| &master.name);
-    own.or(cluster.annotations.get(INHERITED_MASTER)).map(String::as_str)
+    let own = cluster.master.as_ref().map(|master| master.name.as_str());
+    own.or(INHERITED_MASTER.text(&cluster.annotations))
+}
+
+/// Fails unless a cluster with these parameters can have so many instances.
+pub(crate) fn check_instances(
+    engine: &EngineVersion,
+    parameters: &Parameters,
+    count: usize,
+) -> anyhow::Result<()> {
+    if count > 1 { engines::of(engine).check_replicas(parameters) } else { Ok(()) }
+}
+
+/// Refuses parameters that would stop the replicas of a secondary region.
+pub(crate) fn check_other_regions(
+    control: &Client,
+    cluster: &DbCluster,
+    parameters: &Parameters,
+) -> anyhow::Result<()> {
+    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
+    let Err(refusal) = engines::of(&cluster.engine).check_replicas(parameters) else {
+        return Ok(());
+    };
+    let mut regions = control.global_of(volume, None)?.into_iter().flat_map(|view| view.regions);
+    match regions.find(|region| region.replicas > 0) {
+        Some(region) => Err(refusal.context(format!("region {} has a replica", region.name))),
+        None => Ok(()),
+    }
 }

@@ -1,23 +1,33 @@
-//! Administrative operations, for the command line and the RDS API alike. `README.md` has the rules.
+//! Administrative operations, for the command line, the RDS API and the operator alike. `README.md` has the rules.
 //!
-//! Reading order: [`Progress`] (what every long operation takes), [`engines`], then any module.
+//! Reading order: [`Progress`] (what every long operation takes), [`engines`], `front_end`, `request` and `operation` (the
+//! one path of every change to a cluster), then any module.
 
 #[doc(hidden)]
 pub mod abandoned;
-mod api_records;
 mod backup_deletion;
 pub mod backups;
 mod cluster_settings;
 pub mod clusters;
 pub mod engines;
+#[doc(hidden)]
+mod front_end;
 pub mod global;
 pub mod migration;
 mod names;
 pub mod nodes;
+#[doc(hidden)]
+pub mod operation;
 mod pace;
 mod progress;
+#[doc(hidden)]
+pub mod records;
+#[doc(hidden)]
+pub mod refusal;
 mod reminder;
 pub mod replication;
+#[doc(hidden)]
+pub mod request;
 pub mod restore;
 mod scratch;
 pub mod settings;
@@ -26,5 +36,9 @@ pub mod status;
 mod switchover;
 pub mod volumes;
 
+#[doc(hidden)]
+pub use front_end::{FrontEnd, Limits, Overrides, aws_identifier_rule, is_aws_identifier};
+#[doc(hidden)]
+pub use progress::Log;
 pub use progress::{Progress, Terminal, wait_for};
 pub use switchover::{Switchover, switch_over, switch_over_with};

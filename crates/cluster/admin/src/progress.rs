@@ -38,6 +38,17 @@ impl Progress for Terminal {
     }
 }
 
+/// A server's progress: lines go to the log, and only an operation's record cancels it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Log;
+
+impl Progress for Log {
+    fn say(&self, line: &str) {
+        tracing::info!("{line}");
+    }
+}
+
 /// Reports each new phase of counted steps, and the count now and then. It fails once cancelled.
 pub(crate) fn steps(
     progress: &dyn Progress,

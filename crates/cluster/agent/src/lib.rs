@@ -14,6 +14,8 @@ mod supervisor;
 mod threads;
 
 pub use files::{Files, Started};
+#[doc(hidden)]
+pub use machine::LOCALE_OPTIONS;
 pub use machine::{Instance, LOCALE_ANNOTATIONS, Machine, NotInForce};
 pub use password::{master_user, password_verifier};
 pub use supervisor::Supervisor;

@@ -1,6 +1,9 @@
 //! What the agent needs from its host. The binary implements it with processes and SQL, and the tests in memory.
 
-use registry::annotations::{DEFERRED, LOCALE, USER_ID, deferred};
+use registry::annotations::{
+    Annotation, CLUSTER_ID, DEFERRED_NAMES, ENCODING, FORMULAS, ICU_LOCALE, INHERITED_MASTER,
+    LOCALE, USER_ID, deferred,
+};
 use registry::fitness::{Lack, Requirement};
 use registry::sizes::{Resources, Size};
 use registry::start_failures::Cause;
@@ -10,18 +13,16 @@ use registry::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The annotation in which an [`Instance`]'s copy of its record has the cluster's id.
-const CLUSTER_ID: &str = "sixfold.cluster_id";
-
-/// The same for the names of its parameters that are formulas.
-const FORMULAS: &str = "sixfold.formulas";
-
 /// The cluster's annotations for a new database's locale, encoding and ICU locale, and the daemon's option for each.
-pub const LOCALE_ANNOTATIONS: [(&str, &str); 3] = [
-    (LOCALE, "--locale"),
-    ("sixfold.encoding", "--encoding"),
-    ("sixfold.icu_locale", "--icu-locale"),
-];
+#[doc(hidden)]
+pub const LOCALE_OPTIONS: [(Annotation<String>, &str); 3] =
+    [(LOCALE, "--locale"), (ENCODING, "--encoding"), (ICU_LOCALE, "--icu-locale")];
+
+/// The names of the cluster's annotations for a new database's locale, encoding and ICU locale, and the daemon's option for each.
+pub const LOCALE_ANNOTATIONS: [(&str, &str); 3] = {
+    let [locale, encoding, icu] = LOCALE_OPTIONS;
+    [(locale.0.name, locale.1), (encoding.0.name, encoding.1), (icu.0.name, icu.1)]
+};
 
 /// An instance, with what it takes from its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,18 +59,17 @@ impl Instance {
     pub fn new(cluster: &DbCluster, record: &DbInstance) -> Instance {
         let mut own = record.clone();
         if !cluster.external {
-            own.annotations.insert(CLUSTER_ID.to_owned(), cluster.id.to_string());
+            CLUSTER_ID.set(&mut own.annotations, Some(cluster.id));
         }
-        own.annotations.insert(DEFERRED.to_owned(), deferred(cluster, record).join(","));
+        DEFERRED_NAMES.set(&mut own.annotations, Some(deferred(cluster, record)));
         let parameters = cluster.parameters_of(record);
         let given = |name| record.parameters.get(name).or(cluster.parameters.get(name));
         let formulas = parameters.iter().filter(|(name, value)| given(*name) != Some(value));
-        own.annotations
-            .insert(FORMULAS.to_owned(), formulas.map(|(name, _)| format!("{name},")).collect());
-        for key in LOCALE_ANNOTATIONS.map(|(key, _)| key).into_iter().chain([USER_ID]) {
-            let value = cluster.annotations.get(key);
-            own.annotations.extend(value.map(|value| (key.to_owned(), value.clone())));
+        FORMULAS.set(&mut own.annotations, Some(formulas.map(|(name, _)| name.clone()).collect()));
+        for (annotation, _) in LOCALE_OPTIONS {
+            annotation.set(&mut own.annotations, annotation.get(&cluster.annotations));
         }
+        USER_ID.set(&mut own.annotations, USER_ID.get(&cluster.annotations));
         Instance {
             record: own,
             cluster: cluster.name.clone(),
@@ -77,8 +77,7 @@ impl Instance {
             secondary: cluster.secondary,
             parameters,
             master: cluster.master.clone(),
-            has_master: cluster.master.is_some()
-                || cluster.annotations.contains_key(registry::INHERITED_MASTER),
+            has_master: cluster.master.is_some() || INHERITED_MASTER.is_in(&cluster.annotations),
             master_version: cluster.master_version,
             database: cluster.database.clone().filter(|_| cluster.master_applied == 0),
             auto_pause: cluster.auto_pause_seconds.is_some(),
@@ -89,29 +88,29 @@ impl Instance {
     /// Its parameters for a server that runs with `loaded`: those that wait for a reboot stay as they are.
     /// So do formulas, while it has another size than it was `started` with.
     pub(crate) fn live_parameters(&self, started: &Instance, loaded: &Parameters) -> Parameters {
-        let (mut live, list) = (self.parameters.clone(), |key| self.record.annotations.get(key));
-        let formulas =
-            list(FORMULAS).filter(|_| Size::of(&started.record) != Size::of(&self.record));
-        for name in
-            list(DEFERRED).into_iter().chain(formulas).flat_map(|names| names.split_terminator(','))
-        {
-            live.remove(name);
-            live.extend(loaded.get(name).map(|value| (name.to_owned(), value.clone())));
+        let mut live = self.parameters.clone();
+        let annotations = &self.record.annotations;
+        let formulas = FORMULAS
+            .get(annotations)
+            .filter(|_| Size::of(&started.record) != Size::of(&self.record));
+        for name in DEFERRED_NAMES.get(annotations).into_iter().chain(formulas).flatten() {
+            live.remove(&name);
+            live.extend(loaded.get(&name).cloned().map(|value| (name, value)));
         }
         live
     }
 
     /// The daemon's options for the locale and encoding that its cluster was created with.
     pub fn locale_options(&self) -> impl Iterator<Item = String> {
-        LOCALE_ANNOTATIONS.into_iter().filter_map(|(key, option)| {
-            self.record.annotations.get(key).map(|value| format!("{option}={value}"))
+        LOCALE_OPTIONS.into_iter().filter_map(|(annotation, option)| {
+            annotation.text(&self.record.annotations).map(|value| format!("{option}={value}"))
         })
     }
 
     /// Its cluster's id, unless `sixfold dev up` runs that cluster.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
-        self.record.annotations.get(CLUSTER_ID)?.parse().ok()
+        CLUSTER_ID.get(&self.record.annotations)
     }
 }
 

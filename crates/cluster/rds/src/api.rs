@@ -1,46 +1,18 @@
-//! One server of the API, and the steps that every action goes through.
+//! The steps that every action goes through.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use prometheus_client::metrics::counter::Counter;
-use registry::Client;
+use admin::records::snapshots::{self, Status};
 use serde_json::Value;
-use telemetry::Metrics;
-use tokio::sync::Semaphore;
 
 use crate::actions::{self, overview};
+use crate::errors::CONFLICT;
 use crate::keys::AccessKey;
-use crate::model::defaults::Defaults;
-use crate::model::discovery::Discovery;
 use crate::model::names::SNAPSHOT;
-use crate::model::snapshots::{self, Status};
-use crate::model::state::State;
-use crate::model::store::CONFLICT;
-use crate::model::timelines::Timelines;
-use crate::reconcile::{self, Wakeup};
-use crate::{Backend, Error, Params, Result};
-
-/// The region of a server that is given none.
-pub const REGION_DEFAULT: &str = "us-east-1";
+use crate::model::snapshot_names;
+use crate::state::State;
+use crate::{Api, Error, Params, Result};
 
 /// An action whose record was changed by another request starts again, so many times.
 const CONFLICTS_MAX: usize = 8;
-/// Requests that are served at a time.
-const REQUESTS_MAX: usize = 64;
-
-/// The settings of a server.
-#[derive(Clone, Debug, Default)]
-pub struct Config {
-    /// The same across restarts, and different from that of every other server.
-    pub name: String,
-    /// The region that it serves.
-    pub region: String,
-    /// Where other regions reach this region's control plane.
-    pub advertised_control: String,
-    /// The control planes of other regions, by region.
-    pub peers: BTreeMap<String, String>,
-}
 
 /// Who makes a request.
 #[derive(Clone, Copy)]
@@ -51,82 +23,7 @@ pub struct Caller<'a> {
     pub address: &'a str,
 }
 
-/// One server.
-pub struct Api {
-    pub(crate) config: Config,
-    pub(crate) control: Client,
-    pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) timelines: Arc<Timelines>,
-    discovery: Arc<Discovery>,
-    pub(crate) defaults: Defaults,
-    pub(crate) wakeup: Wakeup,
-    slots: Arc<Semaphore>,
-    actions: Counter,
-    failures: Counter,
-}
-
 impl Api {
-    /// A server. It finishes no long action until [`Api::start`].
-    #[must_use]
-    pub fn new(
-        config: Config,
-        control: Client,
-        backend: Arc<dyn Backend>,
-        metrics: &Metrics,
-    ) -> Arc<Api> {
-        Arc::new(Api {
-            config,
-            discovery: Arc::new(Discovery::new(control.clone(), Arc::clone(&backend))),
-            control,
-            timelines: Arc::new(Timelines::new(Arc::clone(&backend))),
-            backend,
-            defaults: Defaults::default(),
-            wakeup: Wakeup::default(),
-            slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            actions: metrics.counter("api_actions", "Authenticated requests for an action"),
-            failures: metrics
-                .counter("api_failures", "Those that failed through no fault of the caller"),
-        })
-    }
-
-    /// Starts the reconciler, which runs until the process ends.
-    ///
-    /// # Errors
-    /// When its thread cannot be started.
-    pub fn start(self: Arc<Self>) -> std::io::Result<()> {
-        std::thread::Builder::new()
-            .name("reconciler".into())
-            .spawn(move || reconcile::run(&self))
-            .map(drop)
-    }
-
-    /// Its control plane.
-    #[must_use]
-    pub fn control(&self) -> &Client {
-        &self.control
-    }
-
-    /// Runs a request's blocking work on a thread of its own.
-    ///
-    /// # Errors
-    /// Those of the work, or `Throttling` when too many requests are being served.
-    pub async fn blocking<T: Send + 'static>(
-        self: Arc<Self>,
-        work: impl FnOnce(&Api) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let slot = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
-            Error::new(
-                "Throttling",
-                format!("{REQUESTS_MAX} requests are being served; retry shortly"),
-            )
-        })?;
-        let task = tokio::task::spawn_blocking(move || {
-            let _slot = slot;
-            work(&self)
-        });
-        task.await.map_err(|error| Error::new("InternalFailure", error))?
-    }
-
     /// Carries out the action that the parameters name. The result has AWS's field names.
     ///
     /// # Errors
@@ -157,7 +54,7 @@ impl Api {
             self.failures.inc();
         }
         if !action.only_reads() {
-            self.wakeup.ring();
+            self.wakeup.wake();
             let result = outcome.as_ref().map_or_else(|error| error.code, |_| "OK");
             tls::audit::changed(None, address, &described, result);
         }
@@ -171,7 +68,7 @@ impl Api {
         let name = SNAPSHOT.name_in(&self.config.region, given);
         let all = snapshots::all(&self.control)?;
         Ok(matches!(
-            snapshots::matching(&all, &name)[..],
+            snapshot_names::matching(&all, &name)[..],
             [only] if matches!(only.value.status, Status::Creating | Status::Deleting)
         ))
     }

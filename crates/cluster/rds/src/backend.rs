@@ -1,6 +1,7 @@
 //! What the API needs of the database engines and the backup. `standard` implements it.
 
 use admin::backups::{ClusterBackup, DeletedBackup};
+use admin::operation;
 use registry::{EngineVersion, MasterUser, Parameters, VolumeInfo};
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
@@ -19,8 +20,27 @@ pub enum Point {
     Snapshot(String),
 }
 
+impl Point {
+    pub(crate) fn of(point: &operation::Point) -> anyhow::Result<Point> {
+        Ok(match point {
+            operation::Point::Latest => Point::Latest,
+            operation::Point::Time(time) => Point::Time(*time),
+            operation::Point::Snapshot(key) => Point::Snapshot(key.clone()),
+            operation::Point::Lsn(_) => {
+                anyhow::bail!("this server cannot restore to a log position")
+            }
+        })
+    }
+}
+
 /// Every method may block, and may be called again after a crash.
 pub trait Backend: Send + Sync {
+    /// Whether it does what `admin` does by itself, which can then also report progress and be cancelled.
+    #[doc(hidden)]
+    fn is_standard(&self) -> bool {
+        false
+    }
+
     /// A master user, with its password as the engine stores it.
     ///
     /// # Errors

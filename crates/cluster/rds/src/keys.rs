@@ -1,10 +1,10 @@
 //! Access keys. A signature can only be checked with the secret itself, so the control store holds it.
 
+use admin::records::store::{self, Stored};
 use registry::Client;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 
-use crate::model::store::{self, Stored};
 use crate::protocol::error::require;
 use crate::protocol::signature::hex;
 use crate::{Error, Result, Time};
@@ -80,7 +80,7 @@ pub fn find(control: &Client, id: &str) -> Result<AccessKey> {
 /// # Errors
 /// When there is none with this id.
 pub fn delete(control: &Client, id: &str) -> Result<()> {
-    stored(control, id)?.delete(control)
+    Ok(stored(control, id)?.delete(control)?)
 }
 
 fn stored(control: &Client, id: &str) -> Result<Stored<AccessKey>> {

@@ -2,23 +2,30 @@
 //! installation. A server keeps no state: everything is in the control store. `README.md` has the rules.
 //!
 //! Reading order: [`protocol`] (requests, signatures, XML), [`keys`], `backend` and `standard` (engines and backup),
-//! `model` (resources and their records), `api` (one request), `actions`, `http`, `reconcile` (work that outlasts a request).
+//! `model` (resources and their records), `server`, `state` (what one request sees), `actions`, `api` (one request), `http`,
+//! `reconcile` (work that outlasts a request).
 
 mod actions;
 mod api;
 mod backend;
+mod errors;
+mod front_end;
 mod http;
 pub mod keys;
 mod model;
+mod periods;
 pub mod protocol;
 mod reconcile;
+mod server;
 mod standard;
-mod time;
+mod state;
+mod wakeup;
 
-pub use api::{Api, Caller, Config, REGION_DEFAULT};
+pub use api::Caller;
 pub use backend::{Backend, Point};
+pub use backup::Time;
 pub use http::{REQUEST_BYTES_MAX, serve_request};
 pub use protocol::error::{Error, Result};
 pub use protocol::params::Params;
+pub use server::{Api, Config, REGION_DEFAULT};
 pub use standard::StandardBackend;
-pub use time::Time;

@@ -5,23 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use admin::backups::{ClusterBackup, DeletedBackup};
 use admin::clusters::{self, Unchecked};
 use admin::restore::{Method, Planned};
-use admin::{Progress, snapshots, volumes};
-use anyhow::Context as _;
+use admin::{Log, snapshots, volumes};
 use backup::bucket::Store;
 use backup::{Location, Target, catalog};
 use registry::{Client, EngineVersion, MasterUser, Parameters, VolumeInfo};
 use types::VolumeId;
 
 use crate::{Backend, Point, Time};
-
-/// Progress goes to the log. Nothing is cancelled: what a server leaves unfinished, the next one takes up (rule A3).
-pub(crate) struct Log;
-
-impl Progress for Log {
-    fn say(&self, line: &str) {
-        tracing::info!("{line}");
-    }
-}
 
 /// The engines of this build, and the backup that the control plane names.
 pub struct StandardBackend {
@@ -38,8 +28,7 @@ impl StandardBackend {
     }
 
     fn location(&self) -> anyhow::Result<Location> {
-        let config = self.control.backup()?.config.context(admin::backups::OFF)?;
-        config.url.parse().map_err(anyhow::Error::msg)
+        admin::backups::own_location(&self.control)
     }
 
     fn bucket(&self) -> anyhow::Result<Arc<Store>> {
@@ -55,6 +44,10 @@ impl StandardBackend {
 }
 
 impl Backend for StandardBackend {
+    fn is_standard(&self) -> bool {
+        true
+    }
+
     fn master_user(
         &self,
         engine: &EngineVersion,
@@ -75,12 +68,12 @@ impl Backend for StandardBackend {
         }
         let times =
             index.iter().flat_map(backup::Index::intervals).filter_map(|interval| interval.times);
-        Ok(times.map(|(from, to)| (Time(from.0), Time(to.0))).collect())
+        Ok(times.collect())
     }
 
     fn periods(&self, volumes: &[VolumeId]) -> anyhow::Result<Vec<(Time, Time, VolumeId)>> {
         let all = admin::backups::restorable(&self.control, &*self.bucket()?, volumes)?;
-        Ok(all.iter().map(|of| (Time(of.from.0), Time(of.through.0), of.volume)).collect())
+        Ok(all.iter().map(|of| (of.from, of.through, of.volume)).collect())
     }
 
     fn delete_backup(&self, cluster: &ClusterBackup) -> anyhow::Result<Vec<DeletedBackup>> {
@@ -98,14 +91,13 @@ impl Backend for StandardBackend {
     }
 
     fn snapshot_time(&self, volume: VolumeId, name: &str) -> anyhow::Result<Option<Time>> {
-        Ok(catalog::settled_snapshot(&*self.bucket()?, volume, name)?
-            .map(|image| Time(image.through.0)))
+        Ok(catalog::settled_snapshot(&*self.bucket()?, volume, name)?.map(|image| image.through))
     }
 
     fn restore(&self, source: VolumeId, point: &Point, name: &str) -> anyhow::Result<VolumeInfo> {
         let target = match point {
             Point::Latest => Target::Latest,
-            Point::Time(time) => Target::Time(backup::Time(time.0)),
+            Point::Time(time) => Target::Time(*time),
             Point::Snapshot(snapshot) => Target::Snapshot(snapshot.clone()),
         };
         let planned = Planned::new(

@@ -12,7 +12,7 @@ use types::VolumeId;
 use crate::cluster_states::SentStatus;
 use crate::documents::token;
 use crate::sizes::Size;
-use crate::{Client, EngineVersion, Error, Problem, ProblemCode, text};
+use crate::{Client, EngineVersion, Error, Problem, ProblemCode, annotations, text};
 
 /// Names and values.
 pub type Parameters = BTreeMap<String, String>;
@@ -23,9 +23,9 @@ pub const WRITER_ENDPOINT: &str = "writer";
 pub const READER_ENDPOINT: &str = "reader";
 
 /// A cluster cannot be deleted while this annotation is `true`.
-pub const DELETION_PROTECTION: &str = "deletion-protection";
+pub const DELETION_PROTECTION: &str = annotations::DELETION_PROTECTION.name;
 /// In a copy or a secondary, this annotation names the master user that came with the data.
-pub const INHERITED_MASTER: &str = "master-user";
+pub const INHERITED_MASTER: &str = annotations::INHERITED_MASTER.name;
 
 /// Whether a cluster's replicas forward writes. Replicas are restarted one at a time to follow a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

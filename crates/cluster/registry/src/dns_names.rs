@@ -6,25 +6,23 @@
 
 use std::cmp::Reverse;
 
+use crate::annotations::DOMAIN;
 use crate::kubernetes::Home;
 use crate::{DbCluster, DbEndpoint, DbInstance, Domain, EndpointTarget};
 
 /// Key of the document whose value is the installation's domain.
 pub const DOMAIN_DOCUMENT: &str = "dns/domain";
-const DOMAIN_ANNOTATION: &str = "dns-domain";
 
 impl DbCluster {
     /// The installation's domain, if this record is part of a [`crate::ClusterStatus`].
     #[must_use]
     pub fn domain(&self) -> Option<Domain> {
-        self.annotations.get(DOMAIN_ANNOTATION)?.parse().ok()
+        DOMAIN.get(&self.annotations)
     }
 
     /// Sets what [`DbCluster::domain`] returns.
     pub fn set_domain(&mut self, domain: Option<&Domain>) {
-        self.annotations.remove(DOMAIN_ANNOTATION);
-        self.annotations
-            .extend(domain.map(|name| (DOMAIN_ANNOTATION.to_owned(), name.to_string())));
+        DOMAIN.set(&mut self.annotations, domain.cloned());
     }
 
     /// An endpoint's DNS name.

@@ -53,7 +53,9 @@ pub fn is_document_key(key: &str) -> bool {
 }
 
 /// A random number that is not 0 and that JavaScript can represent.
-pub(crate) fn token() -> u64 {
+#[doc(hidden)]
+#[must_use]
+pub fn token() -> u64 {
     (RandomState::new().hash_one(std::process::id()) >> 11).max(1)
 }
 

@@ -6,15 +6,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::hosts::fnv;
-use crate::{DbCluster, DbEndpoint, DbInstance, EndpointTarget};
+use crate::{DbCluster, DbEndpoint, DbInstance, EndpointTarget, annotations};
 
 pub const HOST: &str = "kubernetes";
 /// From a range that is never routed.
 pub const ADDRESSES: &str = "240.0.0.0/18";
-/// A cluster's annotation: the `NAMESPACE/NAME` of the resource that owns it.
-pub const OWNER: &str = "sixfold.kubernetes.owner";
 /// The document that names the namespace of the other clusters. A status has it as an annotation.
-pub const NAMESPACE: &str = "sixfold.kubernetes.namespace";
+pub const NAMESPACE: &str = annotations::NAMESPACE.name;
 /// Comes before the name of a resource in that of its cluster. Neither a resource nor an RDS identifier may contain it.
 pub const SEPARATOR: &str = "--";
 
@@ -49,7 +47,7 @@ impl Home {
     /// For a record that is part of a [`crate::ClusterStatus`]; `None` outside Kubernetes.
     #[must_use]
     pub fn of(cluster: &DbCluster) -> Option<Home> {
-        Home::within(cluster, cluster.annotations.get(NAMESPACE).map(String::as_str))
+        Home::within(cluster, annotations::NAMESPACE.text(&cluster.annotations))
     }
 
     /// For any record, given the value of the document [`NAMESPACE`].
@@ -118,7 +116,7 @@ impl Home {
 /// The namespace and the name of the resource that owns the cluster.
 #[must_use]
 pub fn owner(cluster: &DbCluster) -> Option<(&str, &str)> {
-    cluster.annotations.get(OWNER)?.split_once('/')
+    annotations::OWNER.text(&cluster.annotations)?.split_once('/')
 }
 
 /// What anybody else is told who would change what that resource decides.

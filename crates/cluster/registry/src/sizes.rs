@@ -7,14 +7,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::annotations::{self, CLASS, Edits, WANTED_SIZE};
 use crate::{Client, DbInstance, DocumentWrite, EngineProfile, Error, formula};
 
-/// An instance's annotation: the name of its class. By itself it is a label, as in release 0.2.0.
-pub const CLASS: &str = "class";
-/// An instance's annotation: the [`Size`] of its class.
-pub const WANTED: &str = "sixfold.wanted_size";
-/// The same for what the control plane has given it, and the parameter in which its daemon gets that.
-pub const SIZE: &str = "sixfold.instance_size";
+/// The parameter in which a daemon gets its instance's [`Size`].
+pub const SIZE: &str = annotations::SIZE.name;
 /// The class that sets and reserves nothing.
 pub const UNSIZED: &str = "db.sixfold";
 /// The class whose size is its cluster's maximum capacity, and that reserves nothing.
@@ -80,12 +77,12 @@ impl Size {
     /// What the instance has been given.
     #[must_use]
     pub fn of(instance: &DbInstance) -> Option<Size> {
-        Size::decode(instance.annotations.get(SIZE)?)
+        annotations::SIZE.get(&instance.annotations)
     }
 
     #[must_use]
     pub fn wanted_by(instance: &DbInstance) -> Option<Size> {
-        Size::decode(instance.annotations.get(WANTED)?)
+        WANTED_SIZE.get(&instance.annotations)
     }
 
     #[must_use]
@@ -130,10 +127,7 @@ impl fmt::Display for Size {
 ///
 /// # Errors
 /// When there is no such class.
-pub fn class_edits(
-    class: &str,
-    capacity: Option<f64>,
-) -> Result<BTreeMap<String, Option<String>>, String> {
+pub fn class_edits(class: &str, capacity: Option<f64>) -> Result<Edits, String> {
     let class = class.to_ascii_lowercase();
     let size = match class.as_str() {
         UNSIZED => None,
@@ -142,12 +136,12 @@ pub fn class_edits(
             format!("there is no class `{name:.63}`; use one such as db.t4g.medium or db.r6g.large, or {UNSIZED} for no size")
         })?),
     };
-    Ok([(CLASS.to_owned(), Some(class)), (WANTED.to_owned(), size.map(Size::encode))].into())
+    Ok([CLASS.edit(Some(class)), WANTED_SIZE.edit(size)].into())
 }
 
 #[must_use]
 pub fn class_of(instance: &DbInstance) -> &str {
-    instance.annotations.get(CLASS).map_or(UNSIZED, String::as_str)
+    CLASS.text(&instance.annotations).unwrap_or(UNSIZED)
 }
 
 /// The memory that these instances take of a host.

@@ -89,6 +89,11 @@ pub trait ImportSource {
     ) -> Result<()>;
     /// A few words on how far the copy is. Fails if it can follow no more.
     fn progress(&self, dir: &Path) -> Result<String>;
+    /// Whether the last call of `progress` has found the copy ready for the cutover.
+    #[doc(hidden)]
+    fn is_caught_up(&self) -> bool {
+        false
+    }
     /// Compares a part of the copy with the server, if that is due, and repairs it. Fails if it cannot be made equal.
     /// `report` gets a few words on what is going on.
     #[doc(hidden)]

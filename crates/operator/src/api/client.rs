@@ -6,8 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result};
 use futures_util::StreamExt as _;
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, DeleteParams, LogParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::runtime::reflector::{ObjectRef, Store, store};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::{Value, json};
@@ -262,15 +261,6 @@ impl Kubernetes {
             &PostParams::default(),
             &eviction,
         )))
-    }
-
-    pub fn last_log_line(&self, pod: &Object) -> Result<String> {
-        let params =
-            LogParams { tail_lines: Some(1), limit_bytes: Some(1000), ..LogParams::default() };
-        self.wait(
-            Api::<Pod>::namespaced(self.client.clone(), pod.namespace_name())
-                .logs(pod.name(), &params),
-        )
     }
 
     /// `severity` is `Normal` or `Warning`. An event that cannot be stored is only logged.

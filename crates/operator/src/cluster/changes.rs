@@ -1,61 +1,53 @@
-//! The request that brings a cluster's record to what its resource wants. Pure.
+//! The changes that bring a cluster's instances to what its resource wants. Pure.
 
 use std::collections::BTreeMap;
 
-use registry::kubernetes::OWNER;
-use registry::sizes::{Size, WANTED};
+use registry::annotations::{self, OWNER, WANTED_SIZE};
+use registry::sizes::Size;
 use registry::{
-    ClusterChange, ClusterPhase, ClusterStatus, DbState, InstanceSpec, Parameters, WriteForwarding,
+    ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, InstanceSpec, Parameters,
 };
 
-/// A spec that has been checked.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     pub instances: usize,
     pub size: Option<Size>,
-    pub parameters: Parameters,
     /// By the number that ends an instance's name.
     pub instance_parameters: BTreeMap<u32, Parameters>,
-    pub auto_pause_seconds: Option<u64>,
-    pub write_forwarding: WriteForwarding,
     pub is_stopped: bool,
-    /// With [`OWNER`]; `None` for one that it must not have.
-    pub annotations: BTreeMap<String, Option<String>>,
 }
 
 impl Wanted {
-    /// Empty if there is nothing to do. The annotations come first, which marks the request as the owner's.
-    pub fn changes(&self, status: &ClusterStatus) -> Vec<ClusterChange> {
+    /// With the instances to add.
+    pub fn changes(&self, status: &ClusterStatus) -> (Vec<ClusterChange>, Vec<InstanceSpec>) {
         let cluster = &status.cluster;
-        let mut changes = vec![ClusterChange::Annotate(self.annotations.clone())];
-        match cluster.phase {
-            ClusterPhase::Stopped if !self.is_stopped => changes.push(ClusterChange::Start),
+        let mut changes = match cluster.phase {
+            ClusterPhase::Stopped if !self.is_stopped => vec![ClusterChange::Start],
             ClusterPhase::Running | ClusterPhase::Paused if self.is_stopped => {
-                changes.push(ClusterChange::Stop)
+                vec![ClusterChange::Stop]
             }
-            _ => {}
+            _ => Vec::new(),
+        };
+        if self.is_stopped {
+            return (changes, Vec::new());
         }
-        if cluster.parameters != self.parameters {
-            changes.push(ClusterChange::Parameters(self.parameters.clone()));
-        }
-        if cluster.auto_pause_seconds != self.auto_pause_seconds {
-            changes.push(ClusterChange::AutoPause(self.auto_pause_seconds));
-        }
-        if cluster.write_forwarding != self.write_forwarding {
-            changes.push(ClusterChange::WriteForwarding(self.write_forwarding));
-        }
-        if !self.is_stopped {
-            changes.extend(self.scale(status));
-        }
-        if changes.len() == 1
-            && self
-                .annotations
-                .iter()
-                .all(|(key, value)| cluster.annotations.get(key) == value.as_ref())
-        {
-            changes.clear();
-        }
-        changes
+        changes.extend(self.adjust(status));
+        // One that is being removed is waited for, so that the numbers stay small.
+        (
+            changes,
+            self.new_instances(cluster, self.instances.saturating_sub(cluster.instances.len())),
+        )
+    }
+
+    pub fn new_instances(&self, cluster: &DbCluster, count: usize) -> Vec<InstanceSpec> {
+        let names = (1..).map(|number| format!("{}-{number}", cluster.name));
+        let spec = |name: String| InstanceSpec {
+            parameters: self.parameters_of(&name),
+            name,
+            annotations: annotations::initial([WANTED_SIZE.edit(self.size)].into()),
+            ..InstanceSpec::default()
+        };
+        names.filter(|name| cluster.instance(name).is_none()).take(count).map(spec).collect()
     }
 
     fn parameters_of(&self, instance: &str) -> Parameters {
@@ -64,7 +56,7 @@ impl Wanted {
     }
 
     /// Keeps the writer, then those that work, then the oldest.
-    fn scale(
+    fn adjust(
         &self,
         ClusterStatus { cluster, instances, .. }: &ClusterStatus,
     ) -> Vec<ClusterChange> {
@@ -81,10 +73,9 @@ impl Wanted {
             surplus.iter().map(|(record, _)| ClusterChange::RemoveInstance(record.name.clone())),
         );
 
-        let size = self.size.map(Size::encode);
         for (record, _) in staying.iter().filter(|(record, _)| Size::wanted_by(record) != self.size)
         {
-            let annotations = [(WANTED.to_owned(), size.clone())].into();
+            let annotations = [WANTED_SIZE.edit(self.size)].into();
             changes.push(ClusterChange::ModifyInstance {
                 name: record.name.clone(),
                 tier: None,
@@ -103,19 +94,6 @@ impl Wanted {
                 });
             }
         }
-        // One that is being removed is waited for, so that the numbers stay small.
-        let free = (1..)
-            .map(|number| format!("{}-{number}", cluster.name))
-            .filter(|name| cluster.instance(name).is_none());
-        for name in free.take(self.instances.saturating_sub(instances.len())) {
-            let annotations = size.iter().map(|size| (WANTED.to_owned(), size.clone())).collect();
-            changes.push(ClusterChange::AddInstance(InstanceSpec {
-                parameters: self.parameters_of(&name),
-                name,
-                annotations,
-                ..InstanceSpec::default()
-            }));
-        }
         changes
     }
 }
@@ -125,8 +103,8 @@ impl Wanted {
 pub fn release(
     ClusterStatus { cluster, state, instances, .. }: &ClusterStatus,
 ) -> Vec<ClusterChange> {
-    let owner = cluster.annotations.get(OWNER).cloned();
-    let annotate = |owner| ClusterChange::Annotate([(OWNER.to_owned(), owner)].into());
+    let owner = OWNER.get(&cluster.annotations);
+    let annotate = |owner| ClusterChange::Annotate([OWNER.edit(owner)].into());
     match (cluster.phase, state) {
         (ClusterPhase::Running | ClusterPhase::Paused, _) => {
             vec![annotate(owner), ClusterChange::Stop]
@@ -171,11 +149,12 @@ mod tests {
         let wanted = Wanted { instances: 3, instance_parameters, ..Wanted::default() };
         let mut status = status(&["available"; 2]);
         status.cluster.instances[0].parameters = own.clone();
-        let given = wanted.changes(&status).into_iter().filter_map(|change| match change {
+        let (changes, added) = wanted.changes(&status);
+        let changed = changes.into_iter().filter_map(|change| match change {
             ClusterChange::ModifyInstance { name, parameters, .. } => Some((name, parameters?)),
-            ClusterChange::AddInstance(spec) => Some((spec.name, spec.parameters)),
             _ => None,
         });
+        let given = changed.chain(added.into_iter().map(|spec| (spec.name, spec.parameters)));
         let expected = [("a--b-1", Parameters::new()), ("a--b-2", own.clone()), ("a--b-3", own)];
         let expected = expected.map(|(name, parameters)| (name.to_owned(), parameters));
         assert_eq!(BTreeMap::from_iter(given), expected.into());
@@ -183,12 +162,13 @@ mod tests {
 
     #[test]
     fn scaling_down_spares_the_writer_and_the_replicas_that_work() {
-        let scale =
-            |instances, states| Wanted { instances, ..Wanted::default() }.changes(&status(states));
+        let scale = |instances, states| {
+            Wanted { instances, ..Wanted::default() }.changes(&status(states)).0
+        };
         let removal = |name: &str| [ClusterChange::RemoveInstance(name.to_owned())];
         assert_eq!(scale(3, &["available"; 3]), []);
-        assert_eq!(scale(2, &["available"; 3])[1..], removal("a--b-2"));
-        assert_eq!(scale(2, &["failed", "available", "starting"])[1..], removal("a--b-1"));
+        assert_eq!(scale(2, &["available"; 3]), removal("a--b-2"));
+        assert_eq!(scale(2, &["failed", "available", "starting"]), removal("a--b-1"));
         assert_eq!(scale(2, &["deleting", "available", "available"]), []);
     }
 }

@@ -1,6 +1,7 @@
 //! Imports, each by `sixfold import` in a pod. That needs an administrator's identity, so it runs in the installation's
 //! namespace, and only for the namespaces that the chart names.
 
+use admin::operation::{State, Summary};
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -48,9 +49,8 @@ pub fn check(context: &Context, namespace: &str, uri: &str) -> Result<()> {
             "expected postgres://USER:PASSWORD@HOST/DATABASE or mysql://USER:PASSWORD@HOST, with no option but sslmode"
         )
     );
-    Ok(admin::migration::check_source(uri).map_err(|why| {
-        invalid("source.import.uriSecret", why.to_string().replace("--from", "the URI"))
-    })?)
+    Ok(admin::migration::check_source(uri)
+        .map_err(|why| invalid("source.import.uriSecret", why))?)
 }
 
 fn is_plain_uri(uri: &str) -> bool {
@@ -76,8 +76,14 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Says how far it is.
-    pub fn advance(&self, uri: String, cutover: bool, ignore: &[String]) -> Result<Condition> {
+    /// Says how far it is, by what its command has recorded.
+    pub fn advance(
+        &self,
+        uri: String,
+        cutover: bool,
+        ignore: &[String],
+        recorded: Option<Summary>,
+    ) -> Result<Condition> {
         let failure = if cutover { self.failed_cutover()? } else { None };
         let (cutover, uri_hash) = (cutover && failure.is_none(), hash(&uri));
         let values = [("uri", uri)].into_iter().chain(failure.clone().map(|why| (FAILURE, why)));
@@ -93,14 +99,13 @@ impl<'a> Import<'a> {
         if let Some(problem) = failure.or_else(|| pod.as_ref()?.problem()) {
             return Ok(refusal("SourceFailed", problem));
         }
-        let line = pod.and_then(|pod| self.scope.api.last_log_line(&pod).ok()).unwrap_or_default();
-        Ok(match line.trim() {
-            "" => waiting("Importing", "starting"),
-            line if line.contains("caught up") && line.contains(CUTOVER) && !cutover => waiting(
+        Ok(match recorded.filter(|summary| pod.is_some() && summary.state == State::Running) {
+            None => waiting("Importing", "starting"),
+            Some(summary) if summary.is_caught_up && !cutover => waiting(
                 "CaughtUp",
                 "the import has caught up; stop the source's clients and set spec.source.import.cutover",
             ),
-            line => waiting("Importing", line),
+            Some(summary) => waiting("Importing", summary.to_string()),
         })
     }
 

@@ -189,7 +189,8 @@ impl<'a> Instance<'a> {
             .and_then(|pod| pod.annotation(SIZE))
             .filter(|_| kubernetes::owner(cluster).is_some())
         {
-            instance.record.annotations.insert(registry::sizes::SIZE.to_owned(), size.to_owned());
+            let size = registry::sizes::Size::decode(size);
+            registry::annotations::SIZE.set(&mut instance.record.annotations, size);
         }
         let key = &context.config.topology_key;
         let own = self.pod.as_ref().and_then(|pod| pod.node_label(key));

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use admin::request::Credentials;
+use anyhow::{Result, anyhow};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use registry::EngineVersion;
 use registry::kubernetes::Home;
-use registry::{EngineVersion, MasterUser};
 use ring::rand::SystemRandom;
 
 use super::spec::{SecretKey, Spec};
-use crate::api::{Kind, Object, ObjectExt as _, invalid, refusal};
+use crate::api::{Kind, Object, ObjectExt as _, refusal};
 use crate::certificates::TRUSTED;
 use crate::names::hash;
 use crate::objects::{self, Scope};
@@ -81,16 +82,11 @@ impl Login {
                 format!("{:032x}", u128::from_be_bytes(random.expose()))
             }
         };
-        ensure!(
-            (1..=1000).contains(&password.len()) && !password.contains('\0'),
-            invalid("passwordSecret", "a password has 1 to 1,000 bytes and no NUL")
-        );
         Ok(Login { user, database, password, ca })
     }
 
-    pub fn master(&self, engine: &EngineVersion) -> Result<MasterUser> {
-        Ok(agent::master_user(engine, &self.user, &self.password)
-            .map_err(|why| invalid("user", why))?)
+    pub fn credentials(&self) -> Credentials {
+        Credentials { user: self.user.clone(), password: self.password.clone() }
     }
 
     /// Stores the Secret before the database gets the password. Returns a text that changes with the password, and

@@ -1,23 +1,26 @@
 //! From a resource to its cluster's record: creates, adopts, changes, releases or deletes it (rules K3, K7).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::clusters::{Unchecked, check_parameters, installed_engines, master_name};
+use admin::backups::Retention;
+use admin::clusters::{installed_engines, master_name};
+use admin::operation::{self, Delete, Operation, Record, Records, Worker};
+use admin::refusal::{Field, Refusal};
+use admin::request::{NewCluster, ParameterChange, Request};
+use admin::{FrontEnd, Limits, Log};
 use anyhow::{Result, bail, ensure};
-use registry::kubernetes::{self, Home, OWNER};
-use registry::{
-    BACKUP_RETENTION, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster,
-    DbState, EngineVersion, Parameters, WriteForwarding,
-};
+use registry::annotations::{LOGIN, ORIGIN, OWNER, OWNER_UID};
+use registry::kubernetes::{self, Home};
+use registry::{ClusterStatus, DbCluster, DbState, EngineVersion};
+use serde_json::json;
 
 use super::changes::{self, Wanted};
 use super::import::{self, Import};
 use super::login::{Login, UsersSecret};
 use super::origin::{self, Origin};
 use super::pods::Template;
-use super::source::Copier;
+use super::source::{self, LastRefusal};
 use super::spec::{self, Source, Spec};
 use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
 use crate::certificates::{TRUSTED, check_pair};
@@ -25,12 +28,8 @@ use crate::context::Context;
 use crate::objects::{Objects, Scope};
 use crate::{names, snapshot};
 
-/// Annotations of the record: where its data came from, and which password it has been given.
-const ORIGIN: &str = "sixfold.kubernetes.origin";
-const LOGIN: &str = "sixfold.kubernetes.login";
-/// The uid of its resource. A later one of the same name has to adopt it first.
-const RESOURCE: &str = "sixfold.kubernetes.uid";
-const RETENTION_SECONDS_MIN: u64 = 60;
+/// On a resource: cancels its cluster's operation. The operator removes it.
+const CANCEL: &str = "sixfold.io/cancel-operation";
 /// A check of parameters can also fail for lack of memory or disk space.
 const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
@@ -53,7 +52,11 @@ impl Resource<'_> {
 pub struct Owner {
     context: Arc<Context>,
     name: String,
-    copier: Copier,
+    front: FrontEnd,
+    worker: Worker,
+    /// Of this name, as of the start of the pass.
+    operations: Vec<Record>,
+    refused_source: LastRefusal,
     password: UsersSecret,
     import_uri: UsersSecret,
     server_certificate: UsersSecret,
@@ -62,26 +65,68 @@ pub struct Owner {
     tried: Option<Trial>,
 }
 
-/// The last check of parameters, which is remembered because it runs the server's program.
+/// The last check of a spec, which is remembered because it runs the server's program.
 struct Trial {
-    given: (EngineVersion, Parameters, BTreeMap<u32, Parameters>),
+    given: (EngineVersion, Spec),
     outcome: Result<(), Condition>,
     at: Instant,
 }
 
 impl Owner {
     pub fn new(context: Arc<Context>, name: &str) -> Owner {
-        let (copier, password, import_uri, server_certificate) = Default::default();
+        // Only one operator leads at a time, so its successor takes its claims at once.
+        let mut front = FrontEnd::server(&context.control, "the operator", Limits::KUBERNETES);
+        front.is_operator = true;
         Owner {
             context,
             name: name.to_owned(),
-            copier,
-            password,
-            import_uri,
-            server_certificate,
+            worker: Worker::new(front.clone()),
+            front,
+            operations: Vec::new(),
+            refused_source: LastRefusal::default(),
+            password: UsersSecret::default(),
+            import_uri: UsersSecret::default(),
+            server_certificate: UsersSecret::default(),
             tried: None,
             admitted: None,
         }
+    }
+
+    /// Reads the operations of this name, whichever front end has begun them, and carries on those that nothing runs.
+    pub fn run_operations(&mut self, status: Option<&ClusterStatus>) -> Result<()> {
+        let clusters = status.map(std::slice::from_ref).unwrap_or_default();
+        self.operations = Records::read(&self.context.control)?.among(clusters);
+        self.operations.retain(|record| record.name == self.name);
+        Ok(self.worker.turn(&self.operations)?)
+    }
+
+    /// What the resource shows while its cluster has an operation.
+    pub fn operation_condition(&self) -> Option<Condition> {
+        let summary =
+            self.operations.iter().find(|record| record.cluster_id().is_some())?.summary();
+        Some(waiting("Operation", format!("{}: {summary}", summary.noun)))
+    }
+
+    fn cancel_on_request(&self, resource: &Object) -> Result<()> {
+        if resource.annotation(CANCEL).is_none() {
+            return Ok(());
+        }
+        let api = &self.context.api;
+        match operation::request_cancellation(&self.context.control, &self.name) {
+            Ok(found) => {
+                let message = format!("cancelling the {}", found.summary().noun);
+                api.event(Kind::Cluster, resource, "Normal", "Cancelling", &message);
+            }
+            Err(error) if error.is::<Refusal>() => {
+                api.event(Kind::Cluster, resource, "Warning", "CancelRefused", &error.to_string());
+            }
+            Err(error) => return Err(error),
+        }
+        api.update(
+            Kind::Cluster,
+            resource,
+            json!({ "metadata": { "annotations": { CANCEL: null } } }),
+        )
     }
 
     /// Updates `status` with each change.
@@ -92,6 +137,7 @@ impl Owner {
         status: &mut Option<ClusterStatus>,
     ) -> Result<()> {
         resource.spec.deletion_policy.enforce(&self.context.api, Kind::Cluster, resource.object)?;
+        self.cancel_on_request(resource.object)?;
         let status = match status {
             Some(status) => status,
             None => status.insert(self.create(objects, resource)?),
@@ -104,25 +150,19 @@ impl Owner {
             }
             return Err(refusal);
         }
-        let mut wanted = self.check(resource, &cluster.engine)?;
+        let (mut request, instances) = self.translate(resource, &cluster.engine)?;
         let login = self.login(resource, &cluster.engine, Some(cluster))?;
         let mut stamp = login.publish(resource.scope, &resource.home(), &cluster.engine)?;
         // A rewind brings another volume, with the password of its time.
         stamp.extend(cluster.volume.map(|volume| format!(" {volume}")));
-        let master = (cluster.annotations.get(LOGIN) != Some(&stamp))
-            .then(|| login.master(&cluster.engine))
-            .transpose()?;
-        wanted.annotations.insert(LOGIN.to_owned(), Some(stamp));
-        // The resource alone decides, not the parameters that came with a copy's data.
-        if cluster.annotations.contains_key(ORIGIN)
-            && cluster.engine.profile().copies_inherit_parameters
-        {
-            wanted.parameters.insert(DISCARD_INHERITED.to_owned(), "*".to_owned());
+        if LOGIN.text(&cluster.annotations) != Some(&stamp) {
+            request.master = Some(login.credentials());
         }
-        let mut changes = wanted.changes(status);
-        changes.extend(master.map(ClusterChange::Master));
-
-        self.request(status, changes)?;
+        request.annotations.extend([LOGIN.edit(Some(stamp))]);
+        // The resource alone decides, not the parameters that came with a copy's data.
+        request.discards_inherited = ORIGIN.is_in(&cluster.annotations);
+        (request.changes, request.new_instances) = instances.changes(status);
+        *status = request.modify(&self.front, status, &Log).map_err(in_spec_terms)?;
         if is_adopted {
             let message = format!("using the data that was kept as cluster {}", self.name);
             self.context.api.event(Kind::Cluster, resource.object, "Normal", "Adopted", &message);
@@ -137,43 +177,45 @@ impl Owner {
         deleter: Option<&Object>,
         status: Option<&mut ClusterStatus>,
     ) -> Result<bool> {
-        let is_copying = self.copier.cancel_unless(None);
+        let control = &self.context.control;
         let Some(status) = status else {
-            if is_copying || Import::new(&self.context, objects, &self.name).cancel()? {
+            if source::cancel_unless(control, &self.operations, None)?
+                || Import::new(&self.context, objects, &self.name).cancel()?
+            {
                 return Ok(false);
             }
             let uid = deleter.and_then(|resource| resource.metadata.uid.as_deref());
-            return origin::abandon(&self.context.control, &self.name, uid).map(|()| true);
+            return origin::abandon(control, &self.name, uid).map(|()| true);
         };
-        let Some(owner) = status.cluster.annotations.get(OWNER) else { return Ok(true) };
-        let changes = if status.state != DbState::Deleting
-            && deleter.is_some_and(|resource| owns(resource, &status.cluster))
-        {
-            vec![
-                ClusterChange::Annotate([(OWNER.to_owned(), Some(owner.clone()))].into()),
-                ClusterChange::Delete { keep_volume: false },
-            ]
-        } else {
-            changes::release(status)
-        };
-        self.request(status, changes).map(|()| false)
-    }
-
-    fn request(&self, status: &mut ClusterStatus, changes: Vec<ClusterChange>) -> Result<()> {
-        if !changes.is_empty() {
-            *status = self.context.control.change_cluster_at(
-                &self.name,
-                Some(status.cluster.version),
-                changes,
-            )?;
+        let cluster = &status.cluster;
+        if !OWNER.is_in(&cluster.annotations) {
+            return Ok(true);
         }
-        Ok(())
+        if matches!(Operation::of(cluster), Some(Operation::Delete(_))) {
+            return Ok(false);
+        }
+        if status.state != DbState::Deleting
+            && deleter.is_some_and(|resource| owns(resource, cluster))
+        {
+            let changed =
+                operation::submit(&self.front, &self.name, Some(cluster), Delete::default(), &Log);
+            if let Some(changed) = changed.map_err(in_spec_terms)? {
+                *status = changed;
+            }
+            return Ok(false);
+        }
+        let changes = changes::release(status);
+        if !changes.is_empty() {
+            *status = control.change_cluster_at(&self.name, Some(cluster.version), changes)?;
+        }
+        Ok(false)
     }
 
     /// A record without instances, once a source has yielded the volume.
     fn create(&mut self, objects: &Objects<'_>, resource: &Resource<'_>) -> Result<ClusterStatus> {
         let (control, spec) = (self.context.control.clone(), resource.spec);
-        let is_cancelling = self.copier.cancel_unless(spec.source.as_ref());
+        let is_cancelling =
+            source::cancel_unless(&control, &self.operations, spec.source.as_ref())?;
         let volume = control.volume_named(&self.name)?;
         let engine = match &volume {
             Some(volume) => control.volume_with_engine(volume.id)?.engine,
@@ -189,7 +231,7 @@ impl Owner {
         };
         let origin = origin::read(&control, &self.name)?.map(|origin| origin.source);
         check_source(spec, origin.as_deref())?;
-        let wanted = self.check(resource, &engine)?;
+        let (mut request, _) = self.translate(resource, &engine)?;
         let original = spec.source.as_ref().and_then(Source::cluster);
         let original = original
             .map(|name| find(&self.context, &names::record(resource.scope.namespace, name)))
@@ -200,26 +242,28 @@ impl Owner {
         if !matches!(spec.source, Some(Source::Import { .. })) && original.is_none() {
             login.database.get_or_insert_with(|| "app".to_owned());
         }
-        let master = Some(login.master(&engine)?);
-        let mut annotations = Parameters::from([(
-            LOGIN.to_owned(),
-            login.publish(resource.scope, &resource.home(), &engine)?,
-        )]);
-        annotations.extend(origin.map(|origin| (ORIGIN.to_owned(), origin)));
-        annotations
-            .extend(wanted.annotations.into_iter().filter_map(|(key, value)| Some((key, value?))));
-        let status = control.create_cluster(&ClusterSpec {
+        let stamp = login.publish(resource.scope, &resource.home(), &engine)?;
+        request.master = Some(login.credentials());
+        request.discards_inherited = origin.is_some();
+        request.annotations.extend([LOGIN.edit(Some(stamp)), ORIGIN.edit(origin.clone())]);
+        let new = NewCluster {
             name: self.name.clone(),
             port: Some(engine.default_port()),
             engine,
-            existing_volume: volume.is_some(),
-            master,
             database: login.database,
-            auto_pause_seconds: wanted.auto_pause_seconds,
-            write_forwarding: wanted.write_forwarding,
-            annotations,
-            ..ClusterSpec::default()
-        })?;
+            has_volume: volume.is_some(),
+            is_secondary: false,
+        };
+        let status = request.create(&self.front, &new, &Log).map_err(in_spec_terms)?;
+        if let Some(origin) = origin {
+            self.context.api.event(
+                Kind::Cluster,
+                resource.object,
+                "Normal",
+                "Copied",
+                &format!("the data is {origin}"),
+            );
+        }
         origin::write(&control, &self.name, None).map(|()| status)
     }
 
@@ -243,14 +287,20 @@ impl Owner {
                     .read(resource.scope, &uri_secret.name, &uri_secret.key)
                     .and_then(|uri| {
                         import::check(&self.context, resource.scope.namespace, &uri)?;
-                        import.advance(uri, *cutover, ignore)
+                        let record = self.operations.iter().find(|record| record.is_import());
+                        import.advance(uri, *cutover, ignore, record.map(Record::summary))
                     });
                 let progress = progress.or_else(anyhow::Error::downcast::<Condition>)?;
                 let may_finish = !progress.is_warning || import.is_running();
                 record(may_finish.then(|| Origin::new(source, resource.object)))?;
                 bail!(progress)
             }
-            Some(source) => bail!(self.copier.advance(&self.context, resource.object, source)?),
+            Some(source) => bail!(source::advance(
+                (&self.context, &self.front),
+                (resource.object, source),
+                &self.operations,
+                &mut self.refused_source
+            )),
             None => record(None),
         }
     }
@@ -270,14 +320,17 @@ impl Owner {
             .unwrap_or(engine.profile().superuser);
         let database = spec.database.clone().or_else(|| like?.database.clone());
         let ca = self.server_ca(resource)?;
-        Login::new(
+        let login = Login::new(
             resource.scope,
             &resource.home(),
             spec,
             (user.to_owned(), database),
             ca,
             &mut self.password,
-        )
+        )?;
+        // Before it is published.
+        login.credentials().check(&self.front).map_err(in_spec_terms)?;
+        Ok(login)
     }
 
     /// The CA that clients verify the servers with. Refuses a user's Secret that pods could not start with.
@@ -294,7 +347,12 @@ impl Owner {
         self.server_certificate.find(scope, name, TRUSTED)
     }
 
-    fn check(&mut self, resource: &Resource<'_>, engine: &EngineVersion) -> Result<Wanted> {
+    /// The request for all of the spec but its login and its instances, once it is known that it could be taken.
+    fn translate(
+        &mut self,
+        resource: &Resource<'_>,
+        engine: &EngineVersion,
+    ) -> Result<(Request, Wanted)> {
         let spec = resource.spec;
         let advice = format!(
             "the data belongs to {engine}, and only `sixfold volume upgrade {}` changes its version",
@@ -313,56 +371,84 @@ impl Owner {
             }
             self.admitted = Some(spec.clone());
         }
-        let given = (engine.clone(), spec.parameters()?, spec.instance_parameters()?);
+        let retention = spec::seconds("backupRetention", spec.backup_retention.as_ref())?;
+        let request = Request {
+            parameters: ParameterChange::Replace(spec.parameters()?),
+            auto_pause_seconds: Some(spec::seconds("autoPause", spec.auto_pause.as_ref())?),
+            forwards_locally: Some(spec.write_forwarding),
+            forwards_globally: Some(false),
+            backup_retention: Some(retention.map_or(Retention::Default, |seconds| {
+                Retention::Own(Duration::from_secs(seconds))
+            })),
+            annotations: [
+                OWNER.edit(Some(resource.path())),
+                OWNER_UID.edit(resource.object.metadata.uid.clone()),
+            ]
+            .into(),
+            ..Request::default()
+        };
+        let instances = Wanted {
+            instances: spec.instances,
+            size,
+            instance_parameters: spec.instance_parameters()?,
+            is_stopped: spec.stopped,
+        };
+        let given = (engine.clone(), spec.clone());
         self.tried.take_if(|earlier| {
             earlier.given != given
                 || earlier.outcome.is_err() && earlier.at.elapsed() > RECHECK_AFTER
         });
-        let check = |field: &str, parameters: &Parameters| {
-            check_parameters(engine, parameters, Unchecked::Refuse)
-                .and_then(|()| admin::engines::of(engine).check_libraries(engine, parameters))
-                .map_err(|why| invalid(field, why))
-        };
-        let try_out = || Trial {
-            given: given.clone(),
-            outcome: check("parameters", &given.1).and_then(|()| {
-                let mut all = given.2.iter();
-                all.try_for_each(|(number, own)| {
-                    check(&format!("instanceParameters.{number}"), own)
-                })
-            }),
-            at: Instant::now(),
-        };
-        self.tried.get_or_insert_with(try_out).outcome.clone()?;
-        let retention = spec::seconds("backupRetention", spec.backup_retention.as_ref())?;
-        if let Some(seconds) = retention {
-            ensure!(
-                seconds >= RETENTION_SECONDS_MIN,
-                invalid("backupRetention", "must be at least a minute; give a unit, such as 7d")
-            );
-            snapshot::location(&self.context)?;
+        if self.tried.is_none() {
+            let outcome = match check(&self.front, engine, &request, &instances) {
+                Err(error) => Err(error.downcast()?),
+                Ok(()) => Ok(()),
+            };
+            self.tried = Some(Trial { given, outcome, at: Instant::now() });
         }
-        Ok(Wanted {
-            instances: spec.instances,
-            size,
-            parameters: given.1,
-            instance_parameters: given.2,
-            auto_pause_seconds: spec::seconds("autoPause", spec.auto_pause.as_ref())?,
-            write_forwarding: WriteForwarding { local: spec.write_forwarding, global: false },
-            is_stopped: spec.stopped,
-            annotations: [
-                (OWNER.to_owned(), Some(resource.path())),
-                (RESOURCE.to_owned(), resource.object.metadata.uid.clone()),
-                (BACKUP_RETENTION.to_owned(), retention.map(|seconds| seconds.to_string())),
-            ]
-            .into(),
-        })
+        self.tried.iter().try_for_each(|trial| trial.outcome.clone())?;
+        Ok((request, instances))
     }
 }
 
+/// A cluster is created without instances, so this checks ahead what they will be asked for with.
+fn check(
+    front: &FrontEnd,
+    engine: &EngineVersion,
+    request: &Request,
+    wanted: &Wanted,
+) -> Result<()> {
+    let blank = DbCluster { engine: engine.clone(), ..DbCluster::default() };
+    let whole = Request {
+        new_instances: wanted.new_instances(&blank, wanted.instances),
+        ..request.clone()
+    };
+    whole.check(front, &blank, &Log).map_err(in_spec_terms)?;
+    for (number, own) in &wanted.instance_parameters {
+        let checked = front.check_parameters(engine, own, &Log);
+        checked.map_err(|why| invalid(&format!("instanceParameters.{number}"), why))?;
+    }
+    Ok(())
+}
+
+/// Makes a refusal of `admin` a condition that names the spec's field.
+fn in_spec_terms(error: anyhow::Error) -> anyhow::Error {
+    let Some(Refusal { field, message, .. }) = error.downcast_ref() else { return error };
+    let name = match field {
+        Field::User => "user",
+        Field::Password => "passwordSecret",
+        Field::Database => "database",
+        Field::Parameters => "parameters",
+        Field::Retention => "backupRetention",
+        Field::Version => "version",
+        Field::Backup => return snapshot::backup_is_off().into(),
+        Field::Name | Field::Volume | Field::Port | Field::Cluster => return error,
+    };
+    invalid(name, message).into()
+}
+
 pub fn owns(resource: &Object, cluster: &DbCluster) -> bool {
-    cluster.annotations.contains_key(OWNER)
-        && cluster.annotations.get(RESOURCE) == resource.metadata.uid.as_ref()
+    OWNER.is_in(&cluster.annotations)
+        && OWNER_UID.get(&cluster.annotations) == resource.metadata.uid
 }
 
 pub fn find(context: &Context, name: &str) -> Result<Option<ClusterStatus>, registry::Error> {
@@ -384,7 +470,7 @@ fn check_usable(
     );
     ensure!(
         kubernetes::owner(cluster).is_some()
-            || cluster.annotations.contains_key(RESOURCE)
+            || OWNER_UID.is_in(&cluster.annotations)
                 && cluster.instances.is_empty()
                 && cluster.port == cluster.engine.default_port(),
         refusal(
@@ -394,7 +480,7 @@ fn check_usable(
             )
         )
     );
-    check_source(spec, cluster.annotations.get(ORIGIN).map(String::as_str))?;
+    check_source(spec, ORIGIN.text(&cluster.annotations))?;
     for (field, given, fixed) in [
         ("user", &spec.user, master_name(cluster)),
         ("database", &spec.database, cluster.database.as_deref()),

@@ -115,6 +115,9 @@ impl Cluster {
         {
             return Ok(Some(SOON));
         }
+        if resource.is_some() || status.is_none() {
+            self.owner.run_operations(status.as_ref()).map_err(unavailable)?;
+        }
         let objects = Objects::new(&context.api, Some(&name));
         let spec = resource
             .map(|resource| Spec::deserialize(&resource.data["spec"]))
@@ -230,7 +233,8 @@ impl Cluster {
             let observed = Observed { context, view, instances };
             findings.fields = observed.fields();
             findings.ready = Some(observed.ready(&mut self.is_reached));
-            findings.reconciled = Some(observed.reconciled());
+            findings.reconciled =
+                self.owner.operation_condition().or_else(|| Some(observed.reconciled()));
             findings.inactive = observed.inactive();
             findings.archiving = self.archiving.condition(&context.control, cluster);
         }

@@ -1,14 +1,15 @@
-//! Clones and restores. Each runs in a thread, and gives the volume its name only when it is complete, so the next
-//! operator just begins again.
+//! Translates a resource's clone or restore into `admin`'s operation, and that operation's state into a condition.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use admin::Progress;
-use admin::restore::{Method, Planned};
+use admin::operation::{self, CloneVolume, Operation, Record, Restore};
+use admin::refusal::Refusal;
+use admin::restore::Method;
+use admin::{FrontEnd, Log};
 use anyhow::{Result, ensure};
-use backup::Target;
+use backup::catalog::UnknownVolume;
+use backup::{Target, Time};
+use registry::Client;
 
 use super::origin::{self, Origin};
 use super::spec::Source;
@@ -18,84 +19,81 @@ use crate::{names, snapshot};
 
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-struct Attempt {
-    source: Source,
-    /// With when it has ended.
-    state: Mutex<(Condition, Option<Instant>)>,
-    is_cancelled: AtomicBool,
+fn find(operations: &[Record]) -> Option<&Record> {
+    operations
+        .iter()
+        .find(|record| matches!(record.operation(), Operation::Restore(_) | Operation::Clone(_)))
 }
 
-impl Progress for Attempt {
-    fn say(&self, line: &str) {
-        env::lock(&self.state).0 = waiting("Copying", format!("{}: {line}", self.source.origin()));
-    }
-
-    fn is_cancelled(&self) -> bool {
-        self.is_cancelled.load(Relaxed)
-    }
-}
-
-#[derive(Default)]
-pub struct Copier(Option<Arc<Attempt>>);
-
-impl Copier {
-    /// Cancels an attempt for any other source. Returns whether that is still ending.
-    pub fn cancel_unless(&mut self, source: Option<&Source>) -> bool {
-        let Some(other) = self.0.as_ref().filter(|attempt| Some(&attempt.source) != source) else {
-            return false;
-        };
-        other.is_cancelled.store(true, Relaxed);
-        self.0.take_if(|other| env::lock(&other.state).1.is_some()).is_none()
-    }
-
-    /// Says how far it is.
-    pub fn advance(
-        &mut self,
-        context: &Arc<Context>,
-        resource: &Arc<Object>,
-        source: &Source,
-    ) -> Result<Condition> {
-        let known = self.0.as_ref().map(|attempt| env::lock(&attempt.state).clone());
-        let (condition, ended) = known.unwrap_or((waiting("Copying", source.origin()), None));
-        let pause = if condition.is_warning { RETRY_AFTER } else { RETRY_AFTER / 10 };
-        if self.0.is_none() || ended.is_some_and(|ended| ended.elapsed() > pause) {
-            let attempt = Arc::new(Attempt {
-                source: source.clone(),
-                state: Mutex::new((condition.clone(), None)),
-                is_cancelled: false.into(),
-            });
-            let (context, resource, shared) =
-                (Arc::clone(context), Arc::clone(resource), Arc::clone(&attempt));
-            std::thread::Builder::new().name("copy".to_owned()).spawn(move || {
-                let outcome =
-                    copy(&context, &resource, &shared).map(|summary| waiting("Copying", summary));
-                let failed = |error: anyhow::Error| {
-                    error.downcast().unwrap_or_else(|error| source_failed(&error))
-                };
-                *env::lock(&shared.state) = (outcome.unwrap_or_else(failed), Some(Instant::now()));
-            })?;
-            self.0 = Some(attempt);
+/// Cancels the operator's copy for any other source. Returns whether that is still ending.
+pub fn cancel_unless(
+    control: &Client,
+    operations: &[Record],
+    source: Option<&Source>,
+) -> Result<bool> {
+    let Some(copy) = find(operations) else { return Ok(false) };
+    if copy.failure().is_some() {
+        origin::write(control, &copy.name, None)?;
+        if source.is_none() {
+            operation::request_cancellation(control, &copy.name)?;
         }
-        Ok(condition)
+        return Ok(false);
+    }
+    let origin = origin::read(control, &copy.name)?;
+    if origin.is_none_or(|origin| source.is_some_and(|source| source.origin() == origin.source)) {
+        return Ok(false);
+    }
+    match operation::request_cancellation(control, &copy.name) {
+        Err(error) if !error.is::<Refusal>() => Err(error),
+        _ => Ok(true),
     }
 }
 
-/// Without the command line's list of volumes, which has those of other namespaces (rule K3).
-fn source_failed(error: &anyhow::Error) -> Condition {
-    refusal(
-        "SourceFailed",
-        format!("{error:#}").split("; --volume can be").next().unwrap_or_default(),
-    )
+/// The last source that was refused. Asking again reads the backup.
+#[derive(Default)]
+pub struct LastRefusal(Option<(Source, Condition, Instant)>);
+
+/// Begins the copy unless it is under way, and says how far it is.
+pub fn advance(
+    (context, front): (&Context, &FrontEnd),
+    (resource, source): (&Object, &Source),
+    operations: &[Record],
+    LastRefusal(refused): &mut LastRefusal,
+) -> Condition {
+    if let Some(copy) = find(operations)
+        && copy.failure().is_none_or(|(_, at)| Time::now().since(at) < RETRY_AFTER)
+    {
+        let summary = copy.summary();
+        return match summary.problem {
+            Some(problem) => refusal("SourceFailed", problem),
+            None => waiting("Copying", format!("{}: {summary}", source.origin())),
+        };
+    }
+    refused.take_if(|(earlier, _, at)| earlier != source || at.elapsed() > RETRY_AFTER);
+    if let Some((_, condition, _)) = refused {
+        return condition.clone();
+    }
+    let Err(error) = begin(context, front, resource, source) else {
+        return waiting("Copying", source.origin());
+    };
+    let condition = error.downcast().unwrap_or_else(|error| source_failed(&error));
+    *refused = condition.is_warning.then(|| (source.clone(), condition.clone(), Instant::now()));
+    condition
 }
 
-fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<String> {
-    let (control, namespace, cluster) =
-        (&context.control, resource.namespace_name(), attempt.source.cluster().unwrap_or_default());
+/// Without the names of other namespaces' volumes (rule K3).
+fn source_failed(error: &anyhow::Error) -> Condition {
+    let unknown = error.downcast_ref().map(UnknownVolume::without_choices);
+    refusal("SourceFailed", unknown.unwrap_or_else(|| format!("{error:#}")))
+}
+
+fn begin(context: &Context, front: &FrontEnd, resource: &Object, source: &Source) -> Result<()> {
+    let control = &context.control;
+    let (namespace, cluster) = (resource.namespace_name(), source.cluster().unwrap_or_default());
     let [from, to] = [cluster, resource.name()].map(|name| names::record(namespace, name));
     origin::abandon(control, &to, None)?;
-    let record = || origin::write(control, &to, Some(Origin::new(&attempt.source, resource)));
-    let forget = |error: anyhow::Error| origin::abandon(control, &to, None).err().unwrap_or(error);
-    let summary = if let Source::Restore { time, snapshot, .. } = &attempt.source {
+    let origin = Origin::new(source, resource);
+    if let Source::Restore { time, snapshot, .. } = source {
         let target = match (time, snapshot) {
             (Some(time), _) => {
                 Target::Time(time.parse().map_err(|why| invalid("source.restore.time", why))?)
@@ -105,26 +103,32 @@ fn copy(context: &Context, resource: &Object, attempt: &Attempt) -> Result<Strin
             }
             (None, None) => Target::Latest,
         };
-        let planned =
-            Planned::new(Some(control), &snapshot::location(context)?, &from, &target, attempt)?;
-        record()?;
-        planned.run(control, &to, Method::Automatic, attempt).map_err(forget)?;
-        planned.summary(&to)
-    } else {
-        let volume = control.volume_named(&from)?.filter(|volume| volume.initialized);
-        let missing = || {
-            refusal(
-                "ClusterNotFound",
-                format!("namespace {namespace} has no cluster {cluster} with a database yet"),
-            )
-        };
-        let volume = volume.ok_or_else(missing)?;
-        record()?;
-        admin::volumes::clone(control, &volume, &to, attempt).map_err(forget)?;
-        format!("cloned {cluster}")
+        let location = snapshot::location(context)?;
+        return submit(
+            front,
+            &to,
+            Restore::find(control, &location, &from, &target, Method::Automatic)?,
+            origin,
+        );
+    }
+    let volume = control.volume_named(&from)?.filter(|volume| volume.initialized);
+    let missing = || {
+        refusal(
+            "ClusterNotFound",
+            format!("namespace {namespace} has no cluster {cluster} with a database yet"),
+        )
     };
-    context.api.event(Kind::Cluster, resource, "Normal", "Copied", &summary);
-    Ok(summary)
+    submit(front, &to, CloneVolume { source: volume.ok_or_else(missing)?.id }, origin)
+}
+
+fn submit(front: &FrontEnd, name: &str, copy: impl operation::Kind, origin: Origin) -> Result<()> {
+    origin::write(&front.control, name, Some(origin))?;
+    let Err(error) = operation::submit(front, name, None, copy, &Log) else { return Ok(()) };
+    // After any other failure the operation may have been recorded.
+    if error.is::<Refusal>() {
+        origin::write(&front.control, name, None)?;
+    }
+    Err(error)
 }
 
 /// That of the resource with this name. Without one, the backup may still have a snapshot of the name.

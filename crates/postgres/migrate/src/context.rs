@@ -1,7 +1,9 @@
 //! What every operation needs: the cluster, this host's options, and a way to show progress and to be interrupted.
 
 use std::cell::Cell;
+use std::fmt::Debug;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -23,8 +25,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
+/// Follows an operation beside the context's own functions.
+#[doc(hidden)]
+pub trait Observer: Debug + Send + Sync {
+    fn on_line(&self, line: &str);
+    /// Whether an import is ready for its cutover.
+    fn on_caught_up(&self, is_caught_up: bool);
+    fn is_cancelled(&self) -> bool;
+}
+
 /// See the module's description.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Context {
     /// The control plane.
     pub control: Client,
@@ -42,6 +53,7 @@ pub struct Context {
     pub drops_slots: bool,
     say: fn(&str),
     is_interrupted: fn() -> bool,
+    observer: Option<Arc<dyn Observer>>,
     told: Cell<Instant>,
     is_cleaning_up: Cell<bool>,
 }
@@ -60,18 +72,32 @@ impl Context {
             drops_slots: false,
             say,
             is_interrupted,
+            observer: None,
             told: Cell::new(Instant::now()),
             is_cleaning_up: Cell::new(false),
         }
     }
 
+    #[doc(hidden)]
+    pub fn observe(&mut self, observer: Arc<dyn Observer>) {
+        self.observer = Some(observer);
+    }
+
+    #[doc(hidden)]
+    pub fn note_caught_up(&self, is_caught_up: bool) {
+        self.observer.iter().for_each(|observer| observer.on_caught_up(is_caught_up));
+    }
+
     pub(crate) fn say(&self, line: &str) {
+        self.observer.iter().for_each(|observer| observer.on_line(line));
         (self.say)(line);
         self.told.set(Instant::now());
     }
 
     pub(crate) fn check_interrupt(&self) -> anyhow::Result<()> {
-        ensure!(self.is_cleaning_up.get() || !(self.is_interrupted)(), "interrupted");
+        let is_cancelled = self.observer.as_ref().is_some_and(|observer| observer.is_cancelled());
+        let goes_on = !is_cancelled && !(self.is_interrupted)();
+        ensure!(goes_on || self.is_cleaning_up.get(), "interrupted");
         Ok(())
     }
 

@@ -21,3 +21,5 @@ mod workspace;
 pub use checks::{Check, local_space};
 pub use compute::server::conf;
 pub use context::Context;
+#[doc(hidden)]
+pub use context::Observer;

@@ -9,7 +9,7 @@ use compute::server::effective::{Effective, Entry, Origin};
 use compute::server::parameters::{Given, Owner, Record};
 use compute::server::session;
 use engine::{Setting, SettingState, Settings, SettingsOf};
-use registry::sizes::SIZE;
+use registry::sizes::{SIZE, Size};
 use registry::{ClusterStatus, DISCARD_INHERITED, DbInstance, NameSuffix, Parameters};
 
 /// The first condition holds after a reload, and the second before it too.
@@ -33,9 +33,9 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
     let mut wanted = if managed.is_some() { Parameters::new() } else { recorded.clone() };
     wanted.extend(of_cluster.clone());
 
-    let size = of.cluster.and_then(writer_of).and_then(|writer| writer.annotations.get(SIZE));
+    let size = of.cluster.and_then(writer_of).and_then(Size::of);
     let parameters =
-        wanted.clone().into_iter().chain(size.map(|size| (SIZE.to_owned(), size.clone())));
+        wanted.clone().into_iter().chain(size.map(|size| (SIZE.to_owned(), size.encode())));
     let given = Given::new(owner, &Vec::from_iter(parameters), Path::new(""));
     let effective = Effective::new(&catalog, &given);
     let all = effective.entries().iter().map(|entry| setting(entry, &of_cluster));

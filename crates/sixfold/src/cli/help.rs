@@ -5,7 +5,10 @@ use clap::Subcommand as _;
 /// Each heading, and the commands under it. A heading ends in "commands", by which tests find its section.
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["dev", "status", "doctor", "completions"]),
-    ("Database commands", &["cluster", "replica", "failover", "volume", "settings", "global"]),
+    (
+        "Database commands",
+        &["cluster", "replica", "failover", "volume", "operation", "settings", "global"],
+    ),
     ("Backup and migration commands", &["backup", "restore", "snapshot", "import", "export"]),
     ("Installation commands", &["init", "join", "host", "node", "dns", "upgrade", "services"]),
     ("Security commands", &["cert", "key", "access-key"]),

@@ -1,7 +1,9 @@
 //! Options that `import`, `export` and `volume upgrade` share.
 
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
+use admin::FrontEnd;
 use admin::migration::{Check, Context};
 use clap::{Args, ValueEnum};
 use registry::Client;
@@ -17,6 +19,13 @@ pub(crate) struct MigrationArgs {
     /// Only warn if this check fails; may be repeated.
     #[arg(long, value_enum, value_name = "CHECK", ignore_case = true, value_delimiter = ',')]
     pub ignore: Vec<CheckName>,
+    #[command(flatten)]
+    pub owner: UserArgs,
+}
+
+/// Who owns data directories.
+#[derive(Debug, Args)]
+pub(crate) struct UserArgs {
     /// When started as root: the operating system user who runs the database's programs and owns their files.
     #[arg(long, default_value = "postgres")]
     pub user: String,
@@ -46,8 +55,8 @@ pub(crate) enum CheckName {
     Space,
 }
 
-impl MigrationArgs {
-    /// Finds the cluster. From here on, SIGINT and SIGTERM end the command in order.
+impl UserArgs {
+    /// Finds the cluster.
     pub fn context(
         &self,
         cluster: &ClusterArgs,
@@ -65,6 +74,18 @@ impl MigrationArgs {
             context.pg_bin = pg_bin.as_ref().map(std::path::absolute).transpose()?;
             context.work_dir = work_dir.clone().unwrap_or(context.work_dir);
         }
+        Ok(context)
+    }
+}
+
+impl MigrationArgs {
+    /// Finds the cluster. From here on, SIGINT and SIGTERM end the command in order.
+    pub fn context(
+        &self,
+        cluster: &ClusterArgs,
+        programs: Option<&ProgramArgs>,
+    ) -> anyhow::Result<Context> {
+        let mut context = self.owner.context(cluster, programs)?;
         let check = |name: &CheckName| match name {
             CheckName::Collations => Check::Collations,
             CheckName::Extensions => Check::Extensions,
@@ -73,4 +94,12 @@ impl MigrationArgs {
         context.ignored = self.ignore.iter().map(check).collect();
         signals::install().map(|()| context)
     }
+}
+
+/// This command, as one that runs upgrades with this context. Without one, an upgrade fails with that error.
+pub(crate) fn front_end(control: &Client, context: anyhow::Result<Context>) -> FrontEnd {
+    let context = Mutex::new(context.map_err(|error| format!("{error:#}")));
+    let mut front = FrontEnd::command(control);
+    front.context = Some(Arc::new(move || env::lock(&context).clone().map_err(anyhow::Error::msg)));
+    front
 }

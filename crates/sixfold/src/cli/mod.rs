@@ -3,6 +3,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
+mod cluster_name;
 mod config_file;
 pub(crate) mod engine;
 pub(crate) mod groups;
@@ -16,6 +17,7 @@ pub(crate) mod security;
 
 use clap::{Parser, Subcommand};
 pub(crate) use cluster::ClusterArgs;
+pub(crate) use cluster_name::{ClusterName, ClusterOption};
 pub(crate) use config_file::parse;
 pub(crate) use options::{
     DirArg, DirIsGiven, FileArg, ListArgs, Supervised, VolumeArgs, group_size, name_value,
@@ -42,6 +44,7 @@ use crate::commands::init::args::InitArgs;
 use crate::commands::join::args::JoinArgs;
 use crate::commands::key::args::KeyCommand;
 use crate::commands::node::args::NodeArgs;
+use crate::commands::operation::args::OperationCommand;
 use crate::commands::pod::args::PodArgs;
 use crate::commands::replica::args::ReplicaCommand;
 use crate::commands::restore::args::RestoreArgs;
@@ -126,6 +129,9 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Restore a backup into a new volume, as of any moment.
     Restore(RestoreArgs),
+    /// List, resume and cancel restores, rewinds and other long operations.
+    #[command(subcommand)]
+    Operation(OperationCommand),
     /// Copy a stock server into a new volume, while it runs or from its directory.
     Import(ImportArgs),
     /// Write a volume to a data directory that a stock server starts on.

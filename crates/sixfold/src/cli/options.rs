@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use super::ClusterArgs;
+use super::{ClusterArgs, ClusterName};
 
 /// A service's configuration file.
 #[derive(Clone, Debug, Args)]
@@ -70,12 +70,11 @@ pub(crate) struct ListArgs {
 
 /// Selects a cluster, one of its volumes and the output format.
 #[derive(Debug, Args)]
-pub(crate) struct VolumeArgs {
+pub(crate) struct VolumeArgs<Name: Args = ClusterName> {
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Volume name.
-    #[arg(long, default_value = "main")]
-    pub volume: String,
+    #[command(flatten)]
+    pub volume: Name,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,

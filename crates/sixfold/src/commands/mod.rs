@@ -21,6 +21,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod node;
+pub(crate) mod operation;
 pub(crate) mod pod;
 pub(crate) mod replica;
 pub(crate) mod restore;
@@ -69,6 +70,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Volume(command) => volume::run(command),
         Command::Backup(command) => backup::run(&command),
         Command::Restore(args) => restore::run(&args),
+        Command::Operation(command) => operation::run(command),
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Snapshot(command) => snapshot::run(&command),

@@ -1,6 +1,6 @@
 //! What a bucket holds: its owner, each volume's newest index, and the requests for snapshots.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use bytes::Bytes;
 use registry::Tenure;
 use types::{ClusterId, VolumeId};
@@ -134,10 +134,28 @@ pub fn find_in<'a>(
     ensure!(!all.is_empty(), "there is no backup at {bucket}; check the URL");
     // Only an index tells a name with a suffix.
     let found = history.of(name).latest()?.or(all.iter().rfind(|index| index.name == name));
-    found.with_context(|| {
-        let names: Vec<&str> = all.iter().map(|index| index.name.as_str()).collect();
-        format!("{bucket} has no backup of volume {name}; --volume can be {}", names.join(", "))
+    found.ok_or_else(|| {
+        let choices = all.iter().map(|index| index.name.clone()).collect();
+        UnknownVolume { missing: format!("{bucket} has no backup of volume {name}"), choices }
+            .into()
     })
+}
+
+/// The backup has no volume of the name that was asked for.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[error("{missing}; --volume can be {}", choices.join(", "))]
+pub struct UnknownVolume {
+    missing: String,
+    choices: Vec<String>,
+}
+
+impl UnknownVolume {
+    /// The message without the names of other volumes.
+    #[must_use]
+    pub fn without_choices(&self) -> String {
+        self.missing.clone()
+    }
 }
 
 /// If `current` lacks `target` because another volume had the name then, and that one has it, its backup (rule B13).

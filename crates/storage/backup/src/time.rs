@@ -24,6 +24,18 @@ impl Time {
         Time(self.0.saturating_add(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)))
     }
 
+    /// An earlier moment.
+    #[must_use]
+    pub fn minus(self, duration: Duration) -> Time {
+        Time(self.0.saturating_sub(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)))
+    }
+
+    /// Reads RFC 3339 only.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Time> {
+        DateTime::parse_from_rfc3339(text).ok().map(|time| Time(time.timestamp_micros()))
+    }
+
     /// The time since `earlier`; zero if that is later.
     #[must_use]
     pub fn since(self, earlier: Time) -> Duration {

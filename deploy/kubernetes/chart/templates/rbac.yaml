@@ -29,7 +29,7 @@ kind: Role
 metadata: {name: sixfold-operator}
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, patch]}
-  - {apiGroups: [""], resources: [configmaps, pods/log], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
 {{- range list "ClusterRole" "Role" }}
 ---

@@ -1,6 +1,7 @@
 //! Where the installation backs up to.
 
 use anyhow::Context as _;
+use backup::Location;
 use backup::bucket::Store;
 use registry::Client;
 
@@ -10,6 +11,10 @@ pub const OFF: &str =
 
 /// The installation's own backup.
 pub fn own_bucket(control: &Client) -> anyhow::Result<Store> {
-    let url = control.backup()?.config.context(OFF)?.url;
-    Store::open(&url.parse().map_err(anyhow::Error::msg)?)
+    Store::open(&own_location(control)?)
+}
+
+#[doc(hidden)]
+pub fn own_location(control: &Client) -> anyhow::Result<Location> {
+    control.backup()?.config.context(OFF)?.url.parse().map_err(anyhow::Error::msg)
 }

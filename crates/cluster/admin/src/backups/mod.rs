@@ -9,6 +9,8 @@ mod status;
 
 pub use current::{extend_to_reported_time, restorable};
 pub use drill::{Verified, Verifier, check_programs};
+#[doc(hidden)]
+pub use location::own_location;
 pub use location::{OFF, own_bucket};
 pub use restart::restart;
 pub(crate) use retention::wait_until_applied;

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use registry::{BACKUP_RETENTION, Client, ClusterChange, RETENTION_SECONDS_MIN};
+use anyhow::Context as _;
+use registry::annotations::BACKUP_RETENTION;
+use registry::{Client, ClusterChange, RETENTION_SECONDS_MIN};
 use serde::Serialize;
 
 use super::location::OFF;
+use crate::refusal::{Field, Reason};
 use crate::volumes::{find_selected, lookup};
 use crate::{Progress, wait_for};
 
@@ -35,25 +37,27 @@ pub struct RetentionReport {
 }
 
 impl Retention {
-    fn seconds(self) -> Option<u64> {
+    pub(crate) fn seconds(self) -> Option<u64> {
         match self {
             Retention::Default => None,
             Retention::Own(period) => Some(period.as_secs()),
         }
     }
 
-    /// The change of a cluster's annotations, once it is known that it can take effect.
-    pub(crate) fn annotation(self, control: &Client) -> anyhow::Result<(String, Option<String>)> {
-        let seconds = self.seconds();
-        ensure!(
-            seconds.is_none_or(|seconds| seconds >= RETENTION_SECONDS_MIN),
-            "a retention must be at least a minute"
-        );
-        ensure!(control.backup()?.config.is_some(), OFF);
+    /// Refuses one that could not take effect. Returns the installation's, in seconds.
+    pub(crate) fn check(self, control: &Client) -> anyhow::Result<u64> {
+        let is_long_enough = self.seconds().is_none_or(|seconds| seconds >= RETENTION_SECONDS_MIN);
+        Field::Retention.require(is_long_enough, Reason::Invalid, || {
+            "a retention must be at least a minute; give a unit, such as 7d".to_owned()
+        })?;
+        let config = control
+            .backup()?
+            .config
+            .ok_or_else(|| Field::Backup.refuse(Reason::Incompatible, OFF))?;
         control
             .backup_retentions()
             .context("a retention of its own needs a control plane of this release")?;
-        Ok((BACKUP_RETENTION.to_owned(), seconds.map(|seconds| seconds.to_string())))
+        Ok(config.retention_seconds)
     }
 
     /// Completes a change of the cluster's annotation, or stands in for it if there is no cluster.
@@ -84,7 +88,8 @@ pub fn set_retention(
     wanted: Retention,
     progress: &dyn Progress,
 ) -> anyhow::Result<RetentionReport> {
-    let annotation = wanted.annotation(control)?;
+    wanted.check(control)?;
+    let annotation = BACKUP_RETENTION.edit(wanted.seconds());
     if control.clusters()?.iter().any(|status| status.cluster.name == name) {
         control.change_cluster(name, vec![ClusterChange::Annotate([annotation].into())])?;
         // A value in the volume would apply again when the RDS API removes the cluster's.

@@ -32,7 +32,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
             "lag_ms": status.lag_ms,
             "pending_reboot": status.pending_reboot,
             "problem": status.problem,
-            "last_move": record.annotations.get(LAST_MOVE),
+            "last_move": LAST_MOVE.text(&record.annotations),
         })
     };
     json!({
@@ -44,7 +44,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
         "port": cluster.port,
         "user": cluster.master.as_ref().map(|master| &master.name),
         "database": cluster.database,
-        "os_user_id": cluster.annotations.get(USER_ID).and_then(|id| id.parse::<u32>().ok()),
+        "os_user_id": USER_ID.get(&cluster.annotations),
         "parameters": cluster.parameters,
         "auto_pause_seconds": cluster.auto_pause_seconds,
         "write_forwarding": cluster.forwards_writes(),

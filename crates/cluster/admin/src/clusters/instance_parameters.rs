@@ -6,10 +6,10 @@ use registry::{
     ProblemCode,
 };
 
-use super::requests::CONFLICTS_MAX;
 use super::wait::wait;
 use crate::Progress;
-use crate::cluster_settings::{Unchecked, check_parameters};
+use crate::cluster_settings::{Unchecked, check_instances, check_other_regions, check_parameters};
+use crate::request::CONFLICTS_MAX;
 
 /// These parameters, if an instance of the cluster could start with them.
 #[doc(hidden)]
@@ -21,7 +21,7 @@ pub fn checked_parameters(
     let all = given.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     let all: Parameters = all.collect();
     check_parameters(&cluster.engine, &all, Unchecked::Warn(progress))?;
-    super::requests::check_instances(&cluster.engine, &all, cluster.instances.len())?;
+    check_instances(&cluster.engine, &all, cluster.instances.len())?;
     Ok(all)
 }
 
@@ -52,7 +52,7 @@ impl InstanceChange {
     ) -> anyhow::Result<InstanceChange> {
         let cluster = control.cluster(name)?.cluster;
         let set = checked_parameters(&cluster, set, progress)?;
-        super::requests::check_other_regions(control, &cluster, &set)?;
+        check_other_regions(control, &cluster, &set)?;
         for _ in 0..CONFLICTS_MAX {
             let cluster = control.cluster(name)?.cluster;
             let record = cluster.instance(instance).with_context(|| {

@@ -10,12 +10,13 @@ mod wait;
 pub use crate::cluster_settings::{
     Unchecked, check_parameters, installed_engines, master_name, master_user,
 };
+#[doc(hidden)]
+pub use delete::delete;
 pub use delete::delete_with_backup;
 pub use describe::describe;
 pub use effect::wait_for_effect;
 pub use instance_parameters::{InstanceChange, checked_parameters};
 pub use requests::{
-    CreateOptions, ModifyOptions, Requested, Settings, check_instances, create, free_names,
-    instance_spec, modify,
+    CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
 };
 pub use wait::{Reasons, wait};

@@ -1,28 +1,24 @@
-//! Turns options into requests that create or change a cluster.
+//! Translates the command line's options into the request that creates or changes a cluster.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+use registry::annotations::{self, Edits};
 use registry::sizes::class_edits;
 use registry::{
-    Client, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster, EngineProfile,
-    EngineVersion, GlobalDatabase, InstanceSpec, MasterUser, Parameters, ProblemCode,
-    WriteForwarding,
+    Client, ClusterChange, ClusterStatus, DISCARD_INHERITED, DbCluster, EngineProfile,
+    EngineVersion, InstanceSpec, Parameters,
 };
 
 use crate::Progress;
 use crate::backups::Retention;
-use crate::cluster_settings::{
-    Unchecked, check_parameters, installed_engines, master_name, master_user,
-};
-use crate::global::unreachable_region;
+use crate::cluster_settings::{installed_engines, master_name};
+use crate::front_end::FrontEnd;
+use crate::request::{Credentials, NewCluster, ParameterChange, Request};
 use crate::volumes::lookup;
-
-/// A change of parameters is given up when other changes have come first so many times.
-pub(super) const CONFLICTS_MAX: usize = 16;
 
 /// What can be set at creation and changed later. It has no `Debug`, as it holds a password.
 #[derive(Clone, Default)]
@@ -112,64 +108,66 @@ pub fn create(
     options: &CreateOptions,
     progress: &dyn Progress,
 ) -> anyhow::Result<Requested> {
-    let (settings, engine) = (&options.settings, engine(control, name, options)?);
+    let settings = &options.settings;
+    let engine = engine(control, name, options)?;
+    let mut request = settings.request();
     let is_asked =
         settings.user.is_some() || settings.password.is_some() || options.database.is_some();
-    let is_needed = options.requires_password && !options.existing_volume;
-    let master = (is_asked || is_needed).then(|| master(settings, &engine, None)).transpose()?;
-    let (master, generated) = master.unzip();
-    let names = free_names(control, name, options.instances)?.into_iter();
-    let retention =
-        settings.backup_retention.map(|wanted| wanted.annotation(control)).transpose()?;
-    let mut annotations = locale_annotations(options, &engine)?;
-    annotations.extend(retention.and_then(|(key, value)| Some((key, value?))));
-    let parameters = parameters(settings, &engine, progress)?;
-    check_instances(&engine, &parameters, options.instances)?;
-    let status = control.create_cluster(&ClusterSpec {
+    if is_asked || options.requires_password && !options.existing_volume {
+        request.master = Some(settings.credentials(engine.profile().superuser)?);
+    }
+    request.parameters = ParameterChange::Replace(settings.parameters());
+    request.annotations = locale_edits(options, &engine)?;
+    for name in free_names(control, name, options.instances)? {
+        request.new_instances.push(instance_spec(name, settings.class.as_deref())?);
+    }
+    let new = NewCluster {
         name: name.to_owned(),
-        parameters,
         engine,
-        existing_volume: options.existing_volume,
         port: options.port,
-        master,
         database: options.database.clone(),
-        auto_pause_seconds: settings.auto_pause.map(|time| time.as_secs()),
-        write_forwarding: write_forwarding(settings).unwrap_or_default(),
-        instances: names
-            .map(|name| instance_spec(name, settings.class.as_deref()))
-            .collect::<anyhow::Result<_>>()?,
-        annotations,
-        ..ClusterSpec::default()
-    })?;
+        has_volume: options.existing_volume,
+        is_secondary: false,
+    };
+    let status = request.create(&FrontEnd::command(control), &new, progress)?;
     let changed =
         Changed { retention: finish_retention(control, name, settings)?, ..Changed::default() };
-    Ok(Requested { status, generated_password: generated.flatten(), changed })
+    Ok(Requested { status, generated_password: settings.generated_password(&request), changed })
 }
 
-/// Fails unless a cluster with these parameters can have so many instances.
-#[doc(hidden)]
-pub fn check_instances(
-    engine: &EngineVersion,
-    parameters: &Parameters,
-    count: usize,
-) -> anyhow::Result<()> {
-    if count > 1 { crate::engines::of(engine).check_replicas(parameters) } else { Ok(()) }
-}
+impl Settings {
+    /// With what needs no knowledge of the cluster.
+    fn request(&self) -> Request {
+        Request {
+            auto_pause_seconds: self.auto_pause.map(|time| Some(time.as_secs())),
+            forwards_locally: self.write_forwarding,
+            forwards_globally: self.write_forwarding,
+            backup_retention: self.backup_retention,
+            ..Request::default()
+        }
+    }
 
-/// Refuses parameters that would stop the replicas of a secondary region.
-pub(super) fn check_other_regions(
-    control: &Client,
-    cluster: &DbCluster,
-    parameters: &Parameters,
-) -> anyhow::Result<()> {
-    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
-    let Err(refusal) = crate::engines::of(&cluster.engine).check_replicas(parameters) else {
-        return Ok(());
-    };
-    let mut regions = control.global_of(volume, None)?.into_iter().flat_map(|view| view.regions);
-    match regions.find(|region| region.replicas > 0) {
-        Some(region) => Err(refusal.context(format!("region {} has a replica", region.name))),
-        None => Ok(()),
+    fn parameters(&self) -> Parameters {
+        self.parameters
+            .iter()
+            .map(|(name, value)| (name.to_ascii_lowercase(), value.clone()))
+            .collect()
+    }
+
+    fn credentials(&self, default_user: &str) -> anyhow::Result<Credentials> {
+        let user = self.user.as_deref().unwrap_or(default_user).to_owned();
+        Ok(Credentials {
+            user,
+            password: self.password.clone().map_or_else(generate_password, Ok)?,
+        })
+    }
+
+    fn generated_password(&self, request: &Request) -> Option<String> {
+        request
+            .master
+            .as_ref()
+            .filter(|_| self.password.is_none())
+            .map(|master| master.password.clone())
     }
 }
 
@@ -178,8 +176,7 @@ pub(super) fn check_other_regions(
 pub fn instance_spec(name: String, class: Option<&str>) -> anyhow::Result<InstanceSpec> {
     let edits =
         class.map(|class| class_edits(class, None)).transpose().map_err(anyhow::Error::msg)?;
-    let annotations =
-        edits.into_iter().flatten().filter_map(|(key, value)| Some((key, value?))).collect();
+    let annotations = annotations::initial(edits.unwrap_or_default());
     Ok(InstanceSpec { name, annotations, ..InstanceSpec::default() })
 }
 
@@ -190,74 +187,68 @@ pub fn modify(
     options: &ModifyOptions,
     progress: &dyn Progress,
 ) -> anyhow::Result<Requested> {
-    let (settings, cluster) = (&options.settings, control.cluster(name)?.cluster);
-    let (mut changes, mut generated_password) = (Vec::new(), None);
+    let settings = &options.settings;
+    let request = translate(control, &control.cluster(name)?.cluster, options, progress)?;
+    let (status, before) = request.modify_latest(&FrontEnd::command(control), name, progress)?;
+    let mut changed = Changed { master: request.master.is_some(), ..Changed::default() };
+    if let ParameterChange::Edit { set, .. } = &request.parameters {
+        changed.names = set.keys().cloned().collect();
+        changed.previous = Some(before.parameters);
+    }
+    changed.retention = finish_retention(control, name, settings)?;
+    Ok(Requested { status, generated_password: settings.generated_password(&request), changed })
+}
+
+fn translate(
+    control: &Client,
+    cluster: &DbCluster,
+    options: &ModifyOptions,
+    progress: &dyn Progress,
+) -> anyhow::Result<Request> {
+    let settings = &options.settings;
+    let mut request = settings.request();
     let sets_parameters = !settings.parameters.is_empty() || !options.unset.is_empty();
-    let set =
-        sets_parameters.then(|| parameters(settings, &cluster.engine, progress)).transpose()?;
-    if settings.auto_pause.is_some() || options.no_auto_pause {
-        changes.push(ClusterChange::AutoPause(settings.auto_pause.map(|time| time.as_secs())));
+    if sets_parameters {
+        let mut set = settings.parameters();
+        discard_inherited(control, cluster, &options.unset, &mut set)?;
+        warn_of_unknown(cluster, &options.unset, &set, progress);
+        request.parameters = ParameterChange::Edit { set, unset: options.unset.clone() };
+    }
+    if options.no_auto_pause {
+        request.auto_pause_seconds.get_or_insert(None);
     }
     if let Some(class) = &settings.class {
         let edits = class_edits(class, None).map_err(anyhow::Error::msg)?;
-        changes.extend(cluster.instances.iter().map(|instance| ClusterChange::ModifyInstance {
-            name: instance.name.clone(),
-            tier: None,
-            parameters: None,
-            annotations: edits.clone(),
+        request.changes.extend(cluster.instances.iter().map(|instance| {
+            ClusterChange::ModifyInstance {
+                name: instance.name.clone(),
+                tier: None,
+                parameters: None,
+                annotations: edits.clone(),
+            }
         }));
     }
-    changes.extend(write_forwarding(settings).map(ClusterChange::WriteForwarding));
-    if let Some(wanted) = settings.backup_retention {
-        changes.push(ClusterChange::Annotate([wanted.annotation(control)?].into()));
-    }
     if settings.user.is_some() || settings.password.is_some() {
-        check_regions_answer(control, &cluster)?;
-        let (master, generated) = master(settings, &cluster.engine, master_name(&cluster))?;
-        if settings.user.is_none() && master_name(&cluster).is_none() {
+        let known = master_name(cluster);
+        let master = settings.credentials(known.unwrap_or(cluster.engine.profile().superuser))?;
+        if settings.user.is_none() && known.is_none() {
             progress.say(&format!(
                 "{} becomes the master user, and is created if it does not exist; --user names another",
-                master.name
+                master.user
             ));
         }
-        changes.push(ClusterChange::Master(master));
-        generated_password = generated;
+        request.master = Some(master);
     }
-    ensure!(
-        sets_parameters || !changes.is_empty(),
-        "nothing to change; see `sixfold cluster modify --help`"
-    );
-    let master = settings.user.is_some() || settings.password.is_some();
-    let mut changed = Changed { master, ..Changed::default() };
-    let status = match set {
-        Some(mut set) => {
-            check_instances(&cluster.engine, &set, cluster.instances.len())?;
-            check_other_regions(control, &cluster, &set)?;
-            discard_inherited(control, &cluster, &options.unset, &mut set)?;
-            warn_of_unknown(&cluster, &options.unset, &set, progress);
-            let (status, previous) =
-                change_parameters(control, name, &set, &options.unset, &changes)?;
-            (changed.names, changed.previous) = (set.into_keys().collect(), Some(previous));
-            status
-        }
-        None => control.change_cluster(name, changes)?,
-    };
-    changed.retention = finish_retention(control, name, settings)?;
-    Ok(Requested { status, generated_password, changed })
-}
-
-/// Refuses a new password that a secondary region would not get now.
-fn check_regions_answer(control: &Client, cluster: &DbCluster) -> anyhow::Result<()> {
-    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
-    let Some(view) = control.global_of(volume, None)? else { return Ok(()) };
-    let database = GlobalDatabase::new(vec![control.clone()], &view.config.id);
-    if let Some(away) = unreachable_region(&database, &view) {
-        bail!(
-            "region {away} is unreachable and would keep the old password, so nothing was changed; bring it \
-             back, or set the password in SQL, which reaches {away} when it returns"
-        );
-    }
-    Ok(())
+    let is_given = [
+        sets_parameters,
+        request.master.is_some(),
+        request.auto_pause_seconds.is_some(),
+        !request.changes.is_empty(),
+        settings.write_forwarding.is_some(),
+        settings.backup_retention.is_some(),
+    ];
+    ensure!(is_given.contains(&true), "nothing to change; see `sixfold cluster modify --help`");
+    Ok(request)
 }
 
 /// Removes a retention that the cluster's volume has of its own, if the default is wanted. Returns whether any is.
@@ -315,29 +306,6 @@ fn warn_of_unknown(
     }
 }
 
-/// Changes some parameters along with `others`, without undoing what a parameter group changes meanwhile. Also returns
-/// the previous parameters.
-fn change_parameters(
-    control: &Client,
-    name: &str,
-    set: &Parameters,
-    unset: &[String],
-    others: &[ClusterChange],
-) -> anyhow::Result<(ClusterStatus, Parameters)> {
-    for _ in 0..CONFLICTS_MAX {
-        let cluster = control.cluster(name)?.cluster;
-        let mut all = cluster.parameters.clone();
-        all.retain(|name, _| !unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
-        all.extend(set.clone());
-        let changes = [&[ClusterChange::Parameters(all)], others].concat();
-        match control.change_cluster_at(name, Some(cluster.version), changes) {
-            Err(error) if error.code() == Some(ProblemCode::Changed) => {}
-            outcome => return Ok((outcome?, cluster.parameters)),
-        }
-    }
-    bail!("cluster {name} keeps changing; try again")
-}
-
 /// Unused instance names: the cluster's, with a number.
 pub fn free_names(control: &Client, cluster: &str, count: usize) -> anyhow::Result<Vec<String>> {
     let (all, start) = (control.clusters()?, cluster.get(..59).unwrap_or(cluster));
@@ -360,13 +328,10 @@ fn engine(control: &Client, name: &str, options: &CreateOptions) -> anyhow::Resu
     Ok(EngineVersion::new(engine, &version))
 }
 
-fn locale_annotations(
-    options: &CreateOptions,
-    engine: &EngineVersion,
-) -> anyhow::Result<Parameters> {
+fn locale_edits(options: &CreateOptions, engine: &EngineVersion) -> anyhow::Result<Edits> {
     let values = [&options.locale, &options.encoding, &options.icu_locale];
-    let mut annotations = Parameters::new();
-    for ((key, option), value) in agent::LOCALE_ANNOTATIONS.into_iter().zip(values) {
+    let mut edits = Edits::new();
+    for ((annotation, option), value) in agent::LOCALE_OPTIONS.into_iter().zip(values) {
         let Some(value) = value else { continue };
         ensure!(
             !options.existing_volume,
@@ -377,20 +342,9 @@ fn locale_annotations(
             "{option} is not available for {engine}; choose the character set and collation with --set"
         );
         ensure!(!value.is_empty() && !value.contains(char::is_control), "{option} needs a name");
-        annotations.insert(key.to_owned(), value.clone());
+        edits.extend([annotation.edit(Some(value.clone()))]);
     }
-    Ok(annotations)
-}
-
-/// The master user, and its password if that was generated.
-fn master(
-    settings: &Settings,
-    engine: &EngineVersion,
-    known: Option<&str>,
-) -> anyhow::Result<(MasterUser, Option<String>)> {
-    let name = settings.user.as_deref().or(known).unwrap_or(engine.profile().superuser);
-    let password = settings.password.clone().map_or_else(generate_password, Ok)?;
-    Ok((master_user(engine, name, &password)?, settings.password.is_none().then_some(password)))
+    Ok(edits)
 }
 
 fn generate_password() -> anyhow::Result<String> {
@@ -399,20 +353,4 @@ fn generate_password() -> anyhow::Result<String> {
         .and_then(|mut source| source.read_exact(&mut bytes))
         .context("cannot read /dev/urandom")?;
     Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
-}
-
-fn write_forwarding(settings: &Settings) -> Option<WriteForwarding> {
-    settings.write_forwarding.map(|is_on| WriteForwarding { local: is_on, global: is_on })
-}
-
-fn parameters(
-    settings: &Settings,
-    engine: &EngineVersion,
-    progress: &dyn Progress,
-) -> anyhow::Result<Parameters> {
-    let all =
-        settings.parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
-    let all: Parameters = all.collect();
-    check_parameters(engine, &all, Unchecked::Warn(progress))?;
-    Ok(all)
 }

@@ -15,8 +15,9 @@ pub use migrate::{Check, Context};
 pub use outcomes::{Comparison, Proof};
 pub use outcomes::{Destination, Exported, Imported, Outcome, Step, Upgraded};
 use pgwal::Version;
-use registry::{EngineVersion, VolumeInfo, WithEngine};
+use registry::{Client, EngineVersion, NameSuffix, VolumeInfo, WithEngine};
 
+use crate::refusal::{Field, Reason};
 use crate::{Progress, engines, volumes, wait_for};
 
 /// Longest wait for the old writer after a failed upgrade.
@@ -139,31 +140,60 @@ pub struct Upgrade {
     pub writer: anyhow::Result<()>,
 }
 
-/// Refuses an upgrade after which the instances of the volume's cluster would not start. Returns both versions.
+impl Upgrade {
+    /// Notes that the wait for the writer is over.
+    pub(crate) fn end_pause(&mut self) {
+        self.pause = self.volumes.suspended.elapsed();
+    }
+}
+
+/// The engine that a user means by this major version.
+pub(crate) fn upgrade_target(from: &EngineVersion, version: &str) -> anyhow::Result<EngineVersion> {
+    if engines::of(from).migration().is_some() {
+        return Ok(EngineVersion::new(&from.name, version));
+    }
+    let major: Version = version.parse().context("invalid --to")?;
+    Ok(EngineVersion::new(&from.name, &major.to_string()))
+}
+
+/// Refuses an upgrade that is not possible, or after which the instances of the volume's cluster would not start.
+pub(crate) fn check_upgradable(
+    control: &Client,
+    WithEngine { volume, engine: from }: &WithEngine<VolumeInfo>,
+    to: &EngineVersion,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    let name = &volume.name;
+    let (base, suffix) = NameSuffix::split(name);
+    Field::Cluster.require(volume.initialized, Reason::State, || {
+        format!("volume {name} holds no database yet")
+    })?;
+    Field::Cluster.require(suffix.is_none(), Reason::State, || {
+        format!("volume {name} is not in use; upgrade {base} instead")
+    })?;
+    let is_possible = match engines::of(from).migration() {
+        Some(migration) => migration
+            .check_upgrade(from, to)
+            .with_context(|| format!("cannot upgrade volume {name}")),
+        None => migrate::upgrade::check_versions(name, from.version.parse()?, to.version.parse()?),
+    };
+    is_possible.map_err(Field::Version.blame(Reason::Incompatible))?;
+    Field::Cluster.require(control.global_of(volume.id, None)?.is_none(), Reason::State, || {
+        format!("volume {name} belongs to a global database; detach it first with `sixfold global remove-region REGION --name {name}`")
+    })?;
+    volumes::check_servable(control, volume, to, progress)
+        .map_err(Field::Version.blame(Reason::Incompatible))
+}
+
 fn plan(
     context: &Context,
     name: &str,
-    to: &str,
+    version: &str,
     progress: &dyn Progress,
-) -> anyhow::Result<(VolumeInfo, [EngineVersion; 2])> {
-    let WithEngine { volume, engine: from } = context.initialized(name)?;
-    let mut to = EngineVersion::new(&from.name, to);
-    let is_later = if let Some(migration) = engines::of(&from).migration() {
-        ensure!(!name.contains('.'), "volume {name} is not in use");
-        migration
-            .check_upgrade(&from, &to)
-            .with_context(|| format!("cannot upgrade volume {name}"))?;
-        context.check_not_global(&volume).map(|()| true)?
-    } else {
-        // `migrate` explains a version that is not later.
-        let major: Version = to.version.parse().context("invalid --to")?;
-        to.version = major.to_string();
-        from.version.parse().is_ok_and(|from: Version| from < major)
-    };
-    if is_later {
-        volumes::check_servable(&context.control, &volume, &to, progress)?;
-    }
-    Ok((volume, [from, to]))
+) -> anyhow::Result<(WithEngine<VolumeInfo>, EngineVersion)> {
+    let current = context.initialized(name)?;
+    let to = upgrade_target(&current.engine, version)?;
+    check_upgradable(&context.control, &current, &to, progress).map(|()| (current, to))
 }
 
 /// Rehearses the whole upgrade on a clone, and changes nothing. Returns the new version.
@@ -173,7 +203,7 @@ pub fn check_upgrade(
     to: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<EngineVersion> {
-    let (volume, [_, to]) = plan(context, name, to, progress)?;
+    let (WithEngine { volume, .. }, to) = plan(context, name, to, progress)?;
     match engines::of(&to).migration() {
         Some(migration) => clones::rehearse(context, migration, (&volume, &to), progress)?,
         None => migrate::upgrade::check(context, name, to.version.parse()?)?,
@@ -205,12 +235,27 @@ pub fn upgrade(
     to: &str,
     progress: &dyn Progress,
 ) -> anyhow::Result<Upgrade> {
-    let (control, (old, [from, to])) = (&context.control, plan(context, name, to, progress)?);
+    let (current, to) = plan(context, name, to, progress)?;
+    let mut done = switch_version(context, current, &to, progress)?;
+    done.writer =
+        volumes::verify_replacement(&context.control, &done.volumes.volume, "upgraded", progress);
+    done.end_pause();
+    Ok(done)
+}
+
+/// [`upgrade`] without its checks, and without the wait for the new writer.
+pub(crate) fn switch_version(
+    context: &Context,
+    WithEngine { volume: old, engine: from }: WithEngine<VolumeInfo>,
+    to: &EngineVersion,
+    progress: &dyn Progress,
+) -> anyhow::Result<Upgrade> {
+    let control = &context.control;
     let was_served = volumes::has_ready_writer(control, &old).then_some(&old);
-    let upgraded = switch(context, &old, &to, progress).map_err(|error| {
+    let upgraded = switch(context, &old, to, progress).map_err(|error| {
         let now = was_served.as_ref().and_then(|old| control.volume(old.id).ok());
         let Some(now) =
-            now.filter(|now| now.name == name && !volumes::has_ready_writer(control, now))
+            now.filter(|now| now.name == old.name && !volumes::has_ready_writer(control, now))
         else {
             return error;
         };
@@ -224,6 +269,6 @@ pub fn upgrade(
             Err(_) => anyhow!("{error:#}\nIts writer is not ready yet; see `sixfold status`."),
         }
     })?;
-    let writer = volumes::verify_replacement(control, &upgraded.volume, "upgraded", progress);
-    Ok(Upgrade { pause: upgraded.suspended.elapsed(), volumes: upgraded, from, to, writer })
+    let pause = upgraded.suspended.elapsed();
+    Ok(Upgrade { pause, volumes: upgraded, from, to: to.clone(), writer: Ok(()) })
 }

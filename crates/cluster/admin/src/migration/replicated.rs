@@ -215,6 +215,7 @@ impl<'a> Import<'a> {
                     return Ok(());
                 }
                 let state = self.source.progress(&copy.dir)?;
+                self.context.note_caught_up(self.source.is_caught_up());
                 if std::mem::replace(&mut said, state) != said {
                     self.progress.say(&format!("following the source: {said}"));
                 }

@@ -8,9 +8,11 @@ use backup::restore::lazy::{self, NotLazy};
 use backup::restore::target;
 use backup::{Location, Plan, Target, catalog};
 use registry::{Client, VolumeInfo};
+use types::VolumeId;
 
 pub use self::wait::index_for;
 use crate::engines::{self, BACKUP_HOOKS, restore_note};
+use crate::names::holder_for;
 use crate::progress::steps;
 use crate::volumes::live_volume;
 use crate::{Progress, snapshots};
@@ -64,6 +66,23 @@ fn resolve(
         return Ok((found.volume.to_string(), Target::Snapshot(found.key)));
     }
     Ok((volume.to_owned(), target.clone()))
+}
+
+/// The volume whose backup has the target, without waiting for that backup. A snapshot gets its key.
+pub(crate) fn find_source(
+    control: &Client,
+    from: &Location,
+    volume: &str,
+    target: &Target,
+) -> anyhow::Result<(VolumeId, Target)> {
+    let bucket = Store::open(from)?;
+    let (volume, target) = resolve(Some(control), &bucket, volume, target)?;
+    let holder = holder_for(Some(control), &bucket, &volume, &target)?;
+    let id = match holder.or_else(|| Some(live_volume(control, &bucket, &volume)?.id)) {
+        Some(id) => id,
+        None => catalog::find(&bucket, &volume)?.volume,
+    };
+    Ok((id, target))
 }
 
 impl Planned {

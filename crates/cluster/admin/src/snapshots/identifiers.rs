@@ -7,7 +7,7 @@ use types::VolumeId;
 
 use super::choice;
 use super::list::holders;
-use crate::api_records::API_RECORDS;
+use crate::records::snapshots;
 
 /// The volume that commands take when the user names none.
 const DEFAULT_VOLUME: &str = "main";
@@ -53,10 +53,7 @@ pub fn resolve_identifier(
 
 /// The volume and the key in the API's record of this identifier.
 fn recorded(control: &Client, identifier: &str) -> anyhow::Result<Option<(VolumeId, String)>> {
-    let key = format!("{API_RECORDS}{}", identifier.to_ascii_lowercase());
-    let record = control.documents(API_RECORDS)?.into_iter().find(|record| record.key == key);
-    Ok(record.and_then(|record| {
-        let field = |name: &str| record.value[name].as_str().map(str::to_owned);
-        Some((field("volume")?.parse().ok()?, field("backup_name")?))
-    }))
+    let mut records = snapshots::all(control)?.into_iter().map(|record| record.value);
+    let record = records.find(|record| record.name.eq_ignore_ascii_case(identifier));
+    Ok(record.map(|record| (record.volume, record.backup_name)))
 }

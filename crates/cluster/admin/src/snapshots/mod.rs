@@ -14,4 +14,10 @@ pub use names::unique_key;
 pub use requests::{create, delete};
 pub use snapshot::Snapshot;
 
-pub use crate::api_records::{API_OPERATION, API_RECORDS, is_needed_by};
+#[doc(inline)]
+pub use crate::records::operations::is_needed_by;
+#[doc(inline)]
+pub use crate::records::snapshots::FOLDER as API_RECORDS;
+
+/// The annotation that has a cluster's unfinished operation, as JSON.
+pub const API_OPERATION: &str = registry::annotations::OPERATION.name;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use registry::Client;
 
-use crate::api_records::API_RECORDS;
+use crate::records::snapshots;
 
 /// Begins the suffix, which ends with hexadecimal digits.
 const MARK: &str = "._";
@@ -43,11 +43,11 @@ impl Names {
     /// Reads the records if one of the keys needs them. Without an answer, such a key stands for itself.
     pub fn read<'a>(control: Option<&Client>, mut keys: impl Iterator<Item = &'a String>) -> Names {
         let control = control.filter(|_| keys.any(|key| partial_name(key).is_some()));
-        let records = control.and_then(|control| control.documents(API_RECORDS).ok());
-        let pairs = records.into_iter().flatten().filter_map(|record| {
-            let field = |name: &str| record.value[name].as_str().map(str::to_owned);
-            field("backup_name").zip(field("name"))
-        });
+        let records = control.and_then(|control| snapshots::all(control).ok());
+        let pairs = records
+            .into_iter()
+            .flatten()
+            .map(|record| (record.value.backup_name, record.value.name));
         Names(pairs.collect())
     }
 

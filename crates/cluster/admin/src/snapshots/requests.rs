@@ -16,8 +16,9 @@ use super::list::{holders, of_index};
 use super::names::Names;
 use super::snapshot::Snapshot;
 use crate::Progress;
-use crate::api_records::{check_not_copied, is_needed_by};
 use crate::backup_deletion::free_unused;
+use crate::records::operations::is_needed_by;
+use crate::records::snapshots::check_not_copied;
 use crate::reminder::Reminder;
 use crate::volumes::find_selected;
 

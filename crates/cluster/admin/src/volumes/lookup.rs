@@ -11,6 +11,19 @@ pub(crate) fn lookup(control: &Client, name: &str) -> anyhow::Result<Option<Volu
     Ok(control.volume_named(name)?)
 }
 
+/// Whether an import into this name has a volume.
+pub(crate) fn has_unfinished_import(control: &Client, name: &str) -> Result<bool, registry::Error> {
+    let is_staging = |volume: &VolumeInfo| {
+        // A physical import into a new name looks like a restore.
+        let is_restoring = volume.name.strip_suffix(registry::RESTORING_SUFFIX) == Some(name);
+        let (base, suffix) =
+            NameSuffix::split(registry::final_name(&volume.name).unwrap_or(&volume.name));
+        is_restoring
+            || base == name && matches!(suffix, Some(NameSuffix::Importing | NameSuffix::Loading))
+    };
+    Ok(control.volumes_in_brief()?.iter().any(is_staging))
+}
+
 /// The volume of this name.
 pub fn find(control: &Client, name: &str) -> anyhow::Result<VolumeInfo> {
     lookup(control, name)?.with_context(|| missing(name))

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use registry::{Client, DeleteVolume, NameSuffix, Rewind, Rewound, VolumeInfo};
+use types::VolumeId;
 
 use super::lookup::lookup;
 use super::replacement::{check_rewindable, check_servable, served_volumes, warn_of_unclean_stop};
@@ -26,12 +27,37 @@ pub fn rewind(
     restore: impl FnOnce(&str) -> anyhow::Result<VolumeInfo>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
+    let staged = stage(control, old, restore)?;
+    switch_to_staged(control, old, staged, progress)
+}
+
+/// The name of the volume that is to replace this one.
+pub(crate) fn staged_name(name: &str) -> String {
+    format!("{name}{}", NameSuffix::Rewinding)
+}
+
+/// The first half of [`rewind`].
+pub(crate) fn stage(
+    control: &Client,
+    old: &VolumeInfo,
+    restore: impl FnOnce(&str) -> anyhow::Result<VolumeInfo>,
+) -> anyhow::Result<VolumeId> {
     check_rewindable(control, old)?;
-    let staged = format!("{}{}", old.name, NameSuffix::Rewinding);
+    let staged = staged_name(&old.name);
     if let Some(left) = lookup(control, &staged)? {
         control.delete_volume(left.id, &DeleteVolume { force: true })?;
     }
-    let to = restore(&staged)?.id;
+    Ok(restore(&staged)?.id)
+}
+
+/// The second half. If the control plane refuses, volume `to` is deleted.
+pub(crate) fn switch_to_staged(
+    control: &Client,
+    old: &VolumeInfo,
+    to: VolumeId,
+    progress: &dyn Progress,
+) -> anyhow::Result<Rewound> {
+    let staged = staged_name(&old.name);
     switch(control, old, &Rewind { to }, progress).map_err(|error| {
         // Without the control plane's final refusal, the name may yet move.
         let is_final = |error: &registry::Error| error.code().is_some() && !error.is_temporary();
@@ -75,8 +101,17 @@ pub fn undo_rewind(
     kept: Option<&str>,
     progress: &dyn Progress,
 ) -> anyhow::Result<Rewound> {
-    let returning = plan_undo(control, old, kept, progress)?;
-    if let Some(warning) = slots_warning(&lost_slots(control, &returning, progress), "will be") {
+    switch_back(control, old, &plan_undo(control, old, kept, progress)?, progress)
+}
+
+/// The same for a volume from [`plan_undo`].
+pub(crate) fn switch_back(
+    control: &Client,
+    old: &VolumeInfo,
+    returning: &VolumeInfo,
+    progress: &dyn Progress,
+) -> anyhow::Result<Rewound> {
+    if let Some(warning) = slots_warning(&lost_slots(control, returning, progress), "will be") {
         progress.warn(&warning);
     }
     wait_until_covered(control, old.id);

@@ -192,11 +192,11 @@ impl Fitness {
         if let Some(findings) = cluster.volume.and_then(|volume| self.volumes.get(&volume)) {
             return findings.needs.clone();
         }
-        let need = |locale: &String| {
+        let need = |locale: &str| {
             let purpose = format!("cluster {}", cluster.name);
             Need::essential(Requirement::new(Kind::Locale, locale, ""), purpose)
         };
-        cluster.annotations.get(annotations::LOCALE).map(need).into_iter().collect()
+        annotations::LOCALE.text(&cluster.annotations).map(need).into_iter().collect()
     }
 
     /// Takes an agent's report, and answers with what a host with these engines is to try.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use registry::annotations::{BACKTRACK_WINDOW, BACKUP_RETENTION};
 use registry::{
-    ArchiverStatus, BACKUP_RETENTION, BackupReport, DbCluster, NameSuffix, Problem, ProblemCode,
+    ArchiverStatus, BackupReport, DbCluster, NameSuffix, Problem, ProblemCode,
     RETENTION_SECONDS_MIN, Tenure,
 };
 use types::{NodeId, VolumeId};
@@ -15,8 +16,6 @@ use crate::store::state::{Change, State, VolumeRecord};
 
 /// A deleted volume's tenures are sent to the nodes for this long. No bucket is away for longer.
 const SENT_FOR_US: i64 = 35 * 24 * 3600 * 1_000_000;
-/// The RDS API's annotation of a cluster, in seconds.
-const BACKTRACK_WINDOW: &str = "backtrack-window-seconds";
 /// As a retention: the node is to go on with the one that it has stored.
 const UNKNOWN: u64 = u64::MAX;
 /// A node that has not copied the history by then is relieved by another.
@@ -129,11 +128,7 @@ pub(crate) fn tenures(state: &State, now_us: i64) -> Vec<Tenure> {
 
 /// The retention in a cluster's record.
 pub(crate) fn cluster_retention(cluster: &DbCluster) -> Option<u64> {
-    seconds(cluster, BACKUP_RETENTION).filter(|own| *own >= RETENTION_SECONDS_MIN)
-}
-
-fn seconds(cluster: &DbCluster, annotation: &str) -> Option<u64> {
-    cluster.annotations.get(annotation)?.parse().ok()
+    BACKUP_RETENTION.get(&cluster.annotations).filter(|own| *own >= RETENTION_SECONDS_MIN)
 }
 
 /// Raises retentions to their clusters' windows of backtracks, which restore from the backup.
@@ -144,7 +139,7 @@ pub(crate) fn with_backtracks<'a>(
 ) -> BTreeMap<&'a str, u64> {
     for (name, cluster) in clusters {
         let kept = retentions.get(name.as_str()).copied().unwrap_or(default);
-        let window = seconds(cluster, BACKTRACK_WINDOW).filter(|window| *window > kept);
+        let window = BACKTRACK_WINDOW.get(&cluster.annotations).filter(|window| *window > kept);
         retentions.extend(window.map(|window| (name.as_str(), window)));
     }
     retentions

@@ -102,7 +102,7 @@ impl Service {
         let removed: Vec<String> = removed.map(|one| one.process.clone()).collect();
         let mut moved = Vec::new();
         for (old, new) in known.into_iter().flat_map(|known| moves(known, &cluster)) {
-            let note = new.annotations.get(LAST_MOVE).map_or("was moved", String::as_str);
+            let note = LAST_MOVE.text(&new.annotations).unwrap_or("was moved");
             tracing::warn!(cluster = cluster.name, "instance {} {note}", new.name);
             // Its last heartbeat would keep the new daemon from using the name.
             moved.extend((old.listener != new.listener).then(|| new.process.clone()));

@@ -260,7 +260,7 @@ impl Host {
             remove(&copies)?;
             place.hba =
                 place.hba.map(|hba| users::readable_rules(&hba, &copies, &user)).transpose()?;
-        } else if !self.options.shared_user && instance.record.annotations.contains_key(USER_ID) {
+        } else if !self.options.shared_user && USER_ID.is_in(&instance.record.annotations) {
             tracing::warn!(
                 cluster = instance.cluster,
                 "its own user needs root and all user ids; it shares one with the other clusters"

@@ -13,7 +13,7 @@ use system::privileges::User;
 
 /// The id, unless the cluster has none or this host cannot use it, as in a container with few user ids.
 pub(super) fn own_user(instance: &Instance) -> Option<String> {
-    let id: u64 = instance.record.annotations.get(USER_ID)?.parse().ok()?;
+    let id = USER_ID.get(&instance.record.annotations)?;
     let is_usable =
         fs::read_to_string("/proc/self/uid_map").map_or(true, |map| is_mapped(&map, id));
     is_usable.then(|| id.to_string())

@@ -1,12 +1,11 @@
 //! Automated snapshots. The backup is continuous, so each is only a name for a restorable moment, and has no record.
 
-use registry::DbCluster;
+use admin::records::snapshots::{self, AUTOMATED, Snapshot, Status};
+use registry::{DbCluster, annotations};
 
 use crate::model::names::SNAPSHOT;
-use crate::model::notes;
-use crate::model::periods::Periods;
-use crate::model::snapshots::{self, AUTOMATED, Snapshot, Status};
-use crate::model::state::State;
+use crate::periods::Periods;
+use crate::state::State;
 use crate::{Result, Time};
 
 const MINUTE_US: i64 = 60_000_000;
@@ -33,7 +32,7 @@ fn moments(periods: &[(Time, Time)], created: Option<Time>, window: &str) -> Vec
 
 /// As far as the cluster's backup has been read.
 pub(super) fn of(state: &State<'_>, cluster: &DbCluster) -> Vec<Snapshot> {
-    let window = cluster.annotations.get(notes::BACKUP_WINDOW).map_or("", String::as_str);
+    let window = annotations::BACKUP_WINDOW.text(&cluster.annotations).unwrap_or_default();
     let describe = |time: Time| {
         let name = format!(
             "{AUTOMATED}{}-{:.16}",
@@ -46,7 +45,7 @@ pub(super) fn of(state: &State<'_>, cluster: &DbCluster) -> Vec<Snapshot> {
             ..snapshots::new(cluster, cluster.volume?, &name, String::new()).value
         })
     };
-    moments(&state.restorable(cluster), notes::created(&cluster.annotations), window)
+    moments(&state.restorable(cluster), snapshots::created(cluster), window)
         .into_iter()
         .filter_map(describe)
         .collect()

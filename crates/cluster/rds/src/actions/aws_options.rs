@@ -3,8 +3,8 @@
 use registry::Parameters;
 use serde_json::{Value, json};
 
-use crate::model::notes::Edits;
 use crate::{Params, Result};
+use registry::annotations::{Edits, aws_option, aws_option_edit};
 
 /// Each one's parameter, its field, and the values that are accepted. The first is the default.
 const KEPT: [(&str, &str, &[&str]); 5] = [
@@ -41,17 +41,13 @@ pub(super) fn explained(parameter: &str) -> String {
     reason.map_or_else(|| parameter.to_owned(), |(_, why)| format!("{parameter} ({why})"))
 }
 
-fn note(parameter: &str) -> String {
-    format!("option:{parameter}")
-}
-
 pub(super) fn edits(params: &Params) -> Result<Edits> {
     let mut edits = Edits::new();
     for (parameter, _, values) in KEPT {
         let value = params.parsed(parameter, &values.join(" or "), |given| {
             values.iter().find(|value| value.eq_ignore_ascii_case(given))
         })?;
-        edits.extend(value.map(|value| (note(parameter), Some((*value).to_owned()))));
+        edits.extend(value.map(|value| aws_option_edit(parameter, value)));
     }
     Ok(edits)
 }
@@ -62,8 +58,8 @@ pub(super) fn describe(records: &[&Parameters], described: &mut Value) {
     for (parameter, field, values) in KEPT {
         let value = records
             .iter()
-            .find_map(|annotations| annotations.get(&note(parameter)))
-            .map_or(values[0], String::as_str);
+            .find_map(|annotations| aws_option(annotations, parameter))
+            .unwrap_or(values[0]);
         described[field] = value.parse().unwrap_or_else(|_| value.into());
     }
     for list in [

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use registry::DbCluster;
+use admin::operation::Operation;
+use admin::records::backtracks::{self, Backtrack};
+use admin::records::store;
+use registry::{DbCluster, annotations};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action};
-use crate::model::backtracks::{self, Backtrack};
-use crate::model::notes::{self, Operation};
-use crate::model::periods::Periods;
-use crate::model::state::{State, invalid_state};
-use crate::model::store;
+use crate::periods::Periods;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result, Time, keys};
 
 const ID: &str = "BacktrackIdentifier";
@@ -47,9 +47,6 @@ fn begin(state: &State<'_>, params: &Params) -> Result<Value> {
     let status = state.named_cluster(params)?;
     let cluster = &status.cluster;
     state.require_status(status, &["available"])?;
-    require(state.global_of(cluster).is_none(), || {
-        invalid_state(cluster, "is a part of a global cluster, which cannot be backtracked")
-    })?;
     params.required("BacktrackTo")?;
     let (mut to, requested) = (params.time("BacktrackTo")?.unwrap_or_default(), Time::now());
     require(to <= requested, || Error::value(format!("BacktrackTo {to} is in the future")))?;
@@ -57,7 +54,7 @@ fn begin(state: &State<'_>, params: &Params) -> Result<Value> {
     if params.is_set("UseEarliestTimeOnPointInTimeUnavailable")? {
         to = periods.nearest(to).unwrap_or(to);
     }
-    let window = notes::get(&cluster.annotations, notes::BACKTRACK_WINDOW).unwrap_or(0);
+    let window = annotations::BACKTRACK_WINDOW.get(&cluster.annotations).unwrap_or(0);
     require(window == 0 || to >= requested.minus(Duration::from_secs(window)), || {
         Error::value(format!("BacktrackTo {to} is outside the BacktrackWindow of {window} seconds"))
     })?;
@@ -68,13 +65,13 @@ fn begin(state: &State<'_>, params: &Params) -> Result<Value> {
     let backtrack =
         Backtrack { id: keys::random(32), requested, to, source, replaced, succeeded: None };
     let described = describe(cluster, &backtrack);
-    state.begin(cluster, &Operation::Backtrack(backtrack))?;
+    state.submit(cluster, backtrack)?;
     Ok(described)
 }
 
 fn list(state: &State<'_>, params: &Params) -> Result<Value> {
     let cluster = &state.named_cluster(params)?.cluster;
-    let finished = store::get::<Vec<Backtrack>>(state.control, &backtracks::key(cluster))?;
+    let finished = store::get::<Vec<Backtrack>>(state.control, &backtracks::key(cluster.id))?;
     let mut all = finished.map(|finished| finished.value).unwrap_or_default();
     if let Some(Operation::Backtrack(running)) = Operation::of(cluster) {
         all.retain(|backtrack| backtrack.id != running.id);

@@ -3,10 +3,10 @@
 use registry::sizes::Resources;
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action};
-use crate::model::state::State;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result, Time};
 
 pub(super) const NAME: &str = "sixfold-ca";

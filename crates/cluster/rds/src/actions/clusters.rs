@@ -2,22 +2,24 @@
 
 use std::time::{Duration, Instant};
 
+use admin::operation::{self, Delete, Operation};
+use admin::records::events::Source;
+use admin::records::login::Login;
+use admin::request::Credentials;
 use registry::{
-    ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, EngineVersion, MasterUser,
-    SwitchOver, WriteForwarding,
+    ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, SwitchOver, WriteForwarding,
+    annotations,
 };
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::options::{self, DAY_SECONDS};
-use super::{Action, action, aws_options, global, instances, snapshots, tags};
-use crate::model::events::Source;
-use crate::model::login::Login;
-use crate::model::names::{CLUSTER, new_name};
-use crate::model::notes::{self, Operation};
-use crate::model::state::{self, State, invalid_state};
-use crate::model::{self, engines, groups, store, subnets};
+use super::{aws_options, global, instances, options, snapshots};
+use crate::errors::{CONFLICT, refused};
+use crate::model::names::{CLUSTER, new_name, resource_id};
+use crate::model::{engines, groups, snapshot_names, subnets, tags};
 use crate::protocol::error::require;
+use crate::state::{self, State, invalid_state};
 use crate::{Error, Params, Result};
 
 /// Below the SDKs' read timeout of a minute.
@@ -35,6 +37,7 @@ pub(super) const ACTIONS: &[Action] = &[
             aws_options::PARAMETERS,
         ],
     ),
+    action("CancelDBClusterOperation", cancel, &["DBClusterIdentifier"]),
     action("DescribeDBClusters", list, &["DBClusterIdentifier IncludeShared", listing::PARAMETERS]),
     action("StopDBCluster", stop, &["DBClusterIdentifier"]),
     action("StartDBCluster", start, &["DBClusterIdentifier"]),
@@ -58,31 +61,6 @@ const LISTING: Listing = Listing {
     ],
 };
 
-pub(super) fn resource_id(id: u64) -> String {
-    format!("cluster-{id:016X}")
-}
-
-pub(super) fn retention_days(state: &State<'_>, cluster: &DbCluster) -> u64 {
-    let Some(default) = state.retention else { return 0 };
-    // The state is from before the request, which may have changed the cluster.
-    let is_known = |status: &ClusterStatus| {
-        status.cluster.name == cluster.name
-            && status.cluster.annotations.contains_key(registry::BACKUP_RETENTION)
-    };
-    let of_volume = state
-        .retentions
-        .get(&cluster.name)
-        .copied()
-        .filter(|_| !state.clusters.iter().any(is_known));
-    if let Some(seconds) =
-        notes::get(&cluster.annotations, registry::BACKUP_RETENTION).or(of_volume)
-    {
-        return seconds / DAY_SECONDS;
-    }
-    let most = default.as_secs() / DAY_SECONDS;
-    notes::get(&cluster.annotations, notes::RETENTION_DAYS).unwrap_or(most).min(most)
-}
-
 pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
     let cluster = &status.cluster;
     let annotations = &cluster.annotations;
@@ -96,9 +74,16 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
             "PromotionTier": instance.tier,
         })
     });
-    let problems = annotations.get(notes::FAILURE).into_iter().chain(&status.problem);
+    let problems =
+        annotations::FAILURE.text(annotations).into_iter().chain(status.problem.as_deref());
     let problems = problems
         .map(|message| json!({ "StatusType": "cluster", "Normal": false, "Message": message }));
+    let operations: Vec<_> =
+        state.operations.of_cluster(status).iter().map(operation::Record::summary).collect();
+    let progress = operations.iter().map(|summary| {
+        let is_normal = matches!(summary.state, operation::State::Running | operation::State::Cancelling);
+        json!({ "StatusType": "operation", "Normal": is_normal, "Status": summary.kind, "Message": summary.to_string() })
+    });
     let elsewhere = cluster.endpoints.iter().filter(|endpoint| host(&endpoint.name).is_none());
     let elsewhere = elsewhere.filter_map(|endpoint| {
         let (name, address) = (&endpoint.name, cluster.client_address(&endpoint.name)?);
@@ -113,9 +98,9 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         let message = format!("{notice}, or call the SQL routine sixfold_activate() as the master user{note}");
         Some(json!({ "StatusType": "activation", "Normal": false, "Status": "inactive", "Message": message }))
     });
-    let scaling = notes::get::<f64>(annotations, notes::CAPACITY_MAX).map(|most| {
+    let scaling = annotations::CAPACITY_MAX.get(annotations).map(|most| {
         json!({
-            "MinCapacity": notes::get::<f64>(annotations, notes::CAPACITY_MIN),
+            "MinCapacity": annotations::CAPACITY_MIN.get(annotations),
             "MaxCapacity": most,
             "SecondsUntilAutoPause": cluster.auto_pause_seconds,
         })
@@ -126,8 +111,8 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "DBClusterArn": state.arn(CLUSTER, &cluster.name),
         "DbClusterResourceId": resource_id(cluster.id),
         "Status": state.status(status),
-        "StatusInfos": problems.chain(elsewhere).chain(inactive).chain(dialect_note(cluster)).collect::<Vec<_>>(),
-        "ClusterCreateTime": annotations.get(notes::CREATED),
+        "StatusInfos": problems.chain(progress).chain(elsewhere).chain(inactive).chain(dialect_note(cluster)).collect::<Vec<_>>(),
+        "ClusterCreateTime": annotations::CREATED.text(annotations),
         "Engine": engines::name(&cluster.engine),
         "EngineVersion": engines::version_of(cluster),
         "EngineMode": "provisioned",
@@ -142,22 +127,24 @@ pub(super) fn describe(state: &State<'_>, status: &ClusterStatus) -> Value {
         "DBClusterMembers": members.collect::<Vec<_>>(),
         "DBClusterParameterGroup": groups::name_in(annotations, cluster),
         "StorageEncrypted": state.is_encrypted,
-        "BackupRetentionPeriod": retention_days(state, cluster),
-        "BacktrackWindow": notes::get::<u64>(annotations, notes::BACKTRACK_WINDOW),
-        "PreferredBackupWindow": annotations.get(notes::BACKUP_WINDOW),
-        "PreferredMaintenanceWindow": annotations.get(notes::MAINTENANCE_WINDOW),
-        "AutoMinorVersionUpgrade": notes::get::<bool>(annotations, notes::MINOR_UPGRADES),
-        "DeletionProtection": notes::is_set(annotations, notes::DELETION_PROTECTION),
-        "CopyTagsToSnapshot": notes::is_set(annotations, notes::COPY_TAGS),
+        "BackupRetentionPeriod": options::retention_days(state, cluster),
+        "BacktrackWindow": annotations::BACKTRACK_WINDOW.get(annotations),
+        "PreferredBackupWindow": annotations::BACKUP_WINDOW.text(annotations),
+        "PreferredMaintenanceWindow": annotations::MAINTENANCE_WINDOW.text(annotations),
+        "AutoMinorVersionUpgrade": annotations::MINOR_UPGRADES.get(annotations),
+        "DeletionProtection": annotations::DELETION_PROTECTION.is_true(annotations),
+        "CopyTagsToSnapshot": annotations::COPY_TAGS.is_true(annotations),
         "ServerlessV2ScalingConfiguration": scaling,
         "GlobalClusterIdentifier": global.or_else(|| Operation::joins(cluster)),
-        "TagList": tags::describe(&notes::tags(annotations)),
+        "TagList": tags::describe(&annotations::tags(annotations)),
     });
     aws_options::describe(&[annotations], &mut described);
     // AWS leaves out the standard type, and Terraform expects that.
     if described["StorageType"] == "aurora" {
         described["StorageType"].take();
     }
+    described["PercentProgress"] =
+        operations.first().map(|summary| summary.percent().to_string()).into();
     described["DBSubnetGroup"] = subnets::name_of(cluster).into();
     described["CloneGroupId"] = clone_group(state, cluster).into();
     described["ReadReplicaIdentifiers"] = json!([]);
@@ -182,7 +169,7 @@ fn dialect_note(cluster: &DbCluster) -> Option<Value> {
 
 /// As a UUID, if the cluster is a clone or has one.
 fn clone_group(state: &State<'_>, cluster: &DbCluster) -> Option<String> {
-    let of = |cluster: &DbCluster| notes::get::<u64>(&cluster.annotations, notes::CLONE_GROUP);
+    let of = |cluster: &DbCluster| annotations::CLONE_GROUP.get(&cluster.annotations);
     let id = of(cluster).or_else(|| {
         state.clusters.iter().filter_map(|other| of(&other.cluster)).find(|id| *id == cluster.id)
     })?;
@@ -227,34 +214,13 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
     LISTING.page(params, chosen.iter().map(|status| describe(state, status)))
 }
 
-pub(super) fn master(
-    state: &State<'_>,
-    engine: &EngineVersion,
-    name: &str,
-    password: &str,
-) -> Result<MasterUser> {
-    require((8..=128).contains(&password.chars().count()), || {
-        Error::value("MasterUserPassword must have 8 to 128 characters")
-    })?;
-    let master = state.api.backend.master_user(engine, name, password);
-    master.map_err(|error| Error::value(format!("MasterUsername: {error:#}")))
-}
-
-pub(super) fn sql_name(params: &Params, parameter: &str) -> Result<Option<String>> {
-    params.parsed(parameter, "a letter and then up to 62 letters, digits or underscores", |name| {
-        let is_valid = name.len() <= 63
-            && name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        is_valid.then(|| name.to_owned())
-    })
-}
-
 fn create(state: &State<'_>, params: &Params) -> Result<Value> {
-    let mut spec = options::new_cluster(state, params, engines::choose(state.control, params)?)?;
+    let (mut request, mut new) =
+        options::new_cluster(state, params, engines::choose(state.control, params)?)?;
     if let Some(name) = params.text("GlobalClusterIdentifier") {
-        global::prepare_member(state, name, &mut spec)?;
+        global::prepare_member(state, name, &mut request, &mut new)?;
     }
-    if spec.secondary {
+    if new.is_secondary {
         for parameter in ["MasterUsername", "MasterUserPassword", "DatabaseName"] {
             require(params.text(parameter).is_none(), || {
                 Error::combination(format!(
@@ -263,13 +229,12 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
             })?;
         }
     } else {
-        params.required("MasterUsername")?;
-        let name = sql_name(params, "MasterUsername")?.unwrap_or_default();
-        spec.master =
-            Some(master(state, &spec.engine, &name, params.required("MasterUserPassword")?)?);
-        spec.database = sql_name(params, "DatabaseName")?.or(spec.database);
+        let user = params.required("MasterUsername")?.to_owned();
+        request.master =
+            Some(Credentials { user, password: params.required("MasterUserPassword")?.to_owned() });
+        new.database = params.text("DatabaseName").map(str::to_owned).or(new.database);
     }
-    Ok(answer(state, &options::create(state, &spec)?))
+    Ok(answer(state, &options::create(state, &request, &new)?))
 }
 
 fn stop(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -291,7 +256,7 @@ pub(super) fn resume(state: &State<'_>, cluster: &DbCluster) -> Result<Error> {
         std::thread::sleep(POLL_EVERY);
         now = state.control.cluster(&cluster.name)?;
     }
-    Ok(Error::new(store::CONFLICT, "the cluster was paused"))
+    Ok(Error::new(CONFLICT, "the cluster was paused"))
 }
 
 fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -326,47 +291,26 @@ fn fail_over(state: &State<'_>, params: &Params) -> Result<Value> {
     Ok(answer)
 }
 
-/// The end of a refusal that deletion protection causes.
-pub(super) fn how_to_unprotect(cluster: &str) -> String {
-    format!(
-        "disable deletion protection first, with `aws rds modify-db-cluster --endpoint-url URL \
-         --db-cluster-identifier {cluster} --no-deletion-protection`"
-    )
-}
-
 fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     let status = state.named_cluster(params)?;
     let cluster = &status.cluster;
-    // The Terraform provider matches on "disable deletion pro" and on "is a part of a global cluster".
-    require(!notes::is_set(&cluster.annotations, notes::DELETION_PROTECTION), || {
-        Error::combination(format!(
-            "DB cluster {} is protected; {}",
-            cluster.name,
-            how_to_unprotect(&cluster.name)
-        ))
-    })?;
-    require(!cluster.external, || {
-        invalid_state(cluster, "belongs to `sixfold dev up` and cannot be deleted")
-    })?;
-    require(state.global_of(cluster).is_none(), || {
-        invalid_state(cluster, "is a part of a global cluster; remove it from that first")
-    })?;
-    require(status.instances.iter().all(|instance| instance.state == DbState::Deleting), || {
-        invalid_state(cluster, "still has DB instances; delete them first")
-    })?;
+    operation::check_deletion(&state.api.front, status, false).map_err(refused)?;
     let snapshot = final_snapshot(state, params, cluster)?;
-    match Operation::of(cluster) {
-        _ if state::is_being_removed(cluster) => return Ok(answer(state, status)),
-        // A deletion that waits for its snapshot can be told to go on without.
-        Some(Operation::Delete { .. }) if snapshot.is_none() => {}
-        Some(_) => state.require_status(status, &["available"])?,
-        None => {}
+    if state::is_being_removed(cluster) {
+        return Ok(answer(state, status));
     }
     // Unlike on AWS, the backup stays unless the request says otherwise.
     let deletes_backup = params.is_set("DeleteAutomatedBackups")? && state.retention.is_some();
-    let mut edits = notes::edit(notes::OPERATION, Some(Operation::Delete { snapshot }.to_note()));
-    edits.insert(notes::DELETE_BACKUP.into(), deletes_backup.then(|| true.to_string()));
-    Ok(answer(state, &state.change(cluster, vec![ClusterChange::Annotate(edits)])?))
+    let changed = state.submit(cluster, Delete { snapshot, deletes_backup })?;
+    Ok(answer(state, changed.as_ref().unwrap_or(status)))
+}
+
+/// Sixfold's own action: AWS has none that cancels a backtrack or an upgrade.
+fn cancel(state: &State<'_>, params: &Params) -> Result<Value> {
+    let name = &state.named_cluster(params)?.cluster.name;
+    operation::request_cancellation(state.control, name).map_err(refused)?;
+    let now = State::load(state.api)?;
+    Ok(answer(&now, now.cluster(name)?))
 }
 
 fn final_snapshot(
@@ -383,6 +327,6 @@ fn final_snapshot(
     }
     let name = new_name(params, NAME)?;
     snapshots::check_new(state, cluster, &name)?;
-    let backup_name = model::snapshots::new_backup_name(&name);
+    let backup_name = snapshot_names::new_backup_name(&name);
     Ok(Some((name, backup_name)))
 }

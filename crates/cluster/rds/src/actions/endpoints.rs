@@ -1,14 +1,15 @@
 //! Actions on custom endpoints.
 
+use registry::annotations::{self, Edits, Tags};
 use registry::{ClusterChange, ClusterStatus, DbEndpoint, EndpointTarget};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action, tags};
 use crate::model::names::{ENDPOINT, new_name};
-use crate::model::notes::{self, Edits, Tags};
-use crate::model::state::State;
+use crate::model::tags;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result};
 
 const NAME: &str = "DBClusterEndpointIdentifier";
@@ -126,7 +127,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     let is_free = state.endpoint(&name).is_err() && status.cluster.endpoint(&name).is_none();
     require(is_free, || ENDPOINT.exists(&name))?;
     params.required("EndpointType")?;
-    let tags = notes::tag_edits(&Tags::new(), &tags::given(params)?);
+    let tags = annotations::tag_edits(&Tags::new(), &tags::given(params)?);
     put(state, status, &name, read_target(state, params, status, None)?, tags)
 }
 

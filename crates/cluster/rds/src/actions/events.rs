@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use admin::records::events::{self, Event, RETENTION};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action};
-use crate::model::events::{self, Event, RETENTION};
 use crate::model::names::{CLUSTER, INSTANCE, SNAPSHOT};
-use crate::model::state::State;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result, Time};
 
 const MINUTES_DEFAULT: u64 = 60;

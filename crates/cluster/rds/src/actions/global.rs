@@ -2,25 +2,29 @@
 //! A document in this region adds tags and deletion protection, and stands for a global cluster without members. The
 //! other members keep a copy of it (rule A9).
 
+use admin::Log;
+use admin::operation::{Join, Operation};
+use admin::records::events::Source;
+use admin::records::login::Login;
+use admin::records::operations::Entry;
+use admin::records::store::{self, Stored};
+use admin::request::{NewCluster, Request};
+use registry::annotations::Tags;
 use registry::{
-    Client, ClusterChange, ClusterSpec, ClusterStatus, CreateGlobal, DbCluster, EngineVersion,
-    GlobalChange, GlobalDatabase, GlobalView, Region, RegionState,
+    Client, ClusterChange, ClusterStatus, CreateGlobal, DbCluster, EngineVersion, GlobalChange,
+    GlobalDatabase, GlobalView, Region, RegionState,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action, options, tags};
-use crate::model::engines;
-use crate::model::events::Source;
-use crate::model::login::Login;
+use super::options;
 use crate::model::names::{CLUSTER, GLOBAL, new_name, split_arn};
-use crate::model::notes::{self, Operation, Tags};
 use crate::model::regions::change_all;
-use crate::model::state::{self, State};
-use crate::model::store::{self, Stored};
+use crate::model::{engines, tags};
 use crate::protocol::error::require;
-use crate::standard::Log;
+use crate::state::{self, State};
 use crate::{Error, Params, Result};
 
 const NAME: &str = "GlobalClusterIdentifier";
@@ -96,7 +100,7 @@ fn store_at(control: &Client, view: &GlobalView, record: &Record) -> Result<()> 
     let own = format!("{FOLDER}{}", record.name);
     let has_own = control.document(&own)?.is_some();
     let key = if has_own { own } else { format!("{COPIES}{}", view.config.id) };
-    store::update(control, &key, |stored: &mut Record| stored.clone_from(record))
+    Ok(store::update(control, &key, |stored: &mut Record| stored.clone_from(record))?)
 }
 
 /// Changes the record in every member, or refuses while one is unreachable.
@@ -107,7 +111,7 @@ pub(super) fn change(
 ) -> Result<()> {
     let before = global.record.value.clone();
     edit(&mut global.record.value);
-    let Some(view) = &global.view else { return global.record.save(state.control) };
+    let Some(view) = &global.view else { return Ok(global.record.save(state.control)?) };
     let mut members = Vec::new();
     for Region { name, .. } in &view.config.regions {
         let control = control_of(state, view, name);
@@ -239,7 +243,7 @@ fn describe(state: &State<'_>, Global { record, view }: &Global) -> Value {
         "GlobalClusterArn": GLOBAL.arn("", &record.name),
         "Status": view.as_ref().map_or("available", status),
         "Engine": engines::name(&record.engine),
-        "EngineVersion": engines::shown(record.label.as_ref(), &record.engine),
+        "EngineVersion": engines::shown(record.label.as_deref(), &record.engine),
         "DatabaseName": record.database,
         "StorageEncrypted": state.is_encrypted && regions.all(|region| region.encrypted != Some(false)),
         "DeletionProtection": record.deletion_protection,
@@ -291,7 +295,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     record.value.label = params.text("EngineVersion").map(str::to_owned);
     record.value.deletion_protection = params.is_set("DeletionProtection")?;
     record.value.tags = tags::given(params)?;
-    record.value.database = super::clusters::sql_name(params, "DatabaseName")?;
+    record.value.database = sql_name(params, "DatabaseName")?;
     let mut view = None;
     if let Some(status) = source {
         state.require_status(status, &["available", "backing-up"])?;
@@ -321,6 +325,15 @@ impl crate::Api {
     }
 }
 
+fn sql_name(params: &Params, parameter: &str) -> Result<Option<String>> {
+    params.parsed(parameter, "a letter and then up to 62 letters, digits or underscores", |name| {
+        let is_valid = name.len() <= 63
+            && name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        is_valid.then(|| name.to_owned())
+    })
+}
+
 fn is_being_joined(state: &State<'_>, name: &str) -> bool {
     state
         .clusters
@@ -329,10 +342,15 @@ fn is_being_joined(state: &State<'_>, name: &str) -> bool {
 }
 
 /// Makes a new cluster the primary of an empty global cluster, or else a secondary.
-pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSpec) -> Result<()> {
+pub(super) fn prepare_member(
+    state: &State<'_>,
+    name: &str,
+    request: &mut Request,
+    new: &mut NewCluster,
+) -> Result<()> {
     let global = find(state, name)?;
     let record = &global.record.value;
-    require(spec.engine == record.engine, || {
+    require(new.engine == record.engine, || {
         let (engine, version) = (engines::name(&record.engine), &record.engine.version);
         Error::combination(format!(
             "the global cluster needs Engine {engine} and EngineVersion {version}"
@@ -346,31 +364,29 @@ pub(super) fn prepare_member(state: &State<'_>, name: &str, spec: &mut ClusterSp
         invalid_state(&global, &format!("already has a DB cluster in region {}", state.region))
     })?;
     let primary = global.view.as_ref().and_then(|view| view.config.region(view.config.primary()));
-    let operation = Operation::Join {
-        global: record.name.clone(),
-        primary: primary.map(|of| of.control.clone()),
-    };
-    spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
-    (spec.secondary, spec.existing_volume) = (primary.is_some(), primary.is_some());
+    let join = Join { global: record.name.clone(), primary: primary.map(|of| of.control.clone()) };
+    request.operation = Some(state.check(&new.name, join)?);
+    new.is_secondary = primary.is_some();
+    new.has_volume = new.is_secondary;
     match global.view.as_ref().zip(primary) {
         Some((view, primary)) => {
-            note_login(primary, spec)?;
+            note_login(primary, request)?;
             store_at(state.control, view, record)?;
         }
-        None => spec.database.clone_from(&record.database),
+        None => new.database.clone_from(&record.database),
     }
     Ok(())
 }
 
 /// A secondary reports the primary's master user and database, which replication brings.
-fn note_login(primary: &Region, spec: &mut ClusterSpec) -> Result<()> {
+fn note_login(primary: &Region, request: &mut Request) -> Result<()> {
     let cluster = match Client::new(&primary.control).cluster(&primary.volume) {
         Ok(status) => status.cluster,
         Err(error) if error.is_temporary() => return Err(Error::unavailable(error)),
         // The primary is a volume that no DB cluster manages.
         Err(_) => return Ok(()),
     };
-    Login::of(&cluster).pass_to(spec);
+    request.annotations.extend(Login::of(&cluster).edits());
     Ok(())
 }
 
@@ -475,8 +491,7 @@ fn remove(state: &State<'_>, params: &Params) -> Result<Value> {
         && global.view.is_none()
         && Operation::joins(cluster).as_ref() == Some(&global.record.value.name)
     {
-        state
-            .change(cluster, vec![ClusterChange::Annotate(notes::edit(notes::OPERATION, None))])?;
+        state.change(cluster, vec![ClusterChange::Annotate(Entry::removal())])?;
         return Ok(answer(state, &global));
     }
     let (view, leaving) = member(state, &global, given)?;

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action};
-use crate::model::state::State;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result};
 
 const INSTANCE: &str = "DBInstanceIdentifier";

@@ -1,22 +1,27 @@
 //! Actions on instances.
 
-use registry::sizes::{Size, WANTED, class_edits, class_of, shortfall};
+use admin::Log;
+use admin::operation::Operation;
+use admin::records::events::Source;
+use admin::records::groups::Group;
+use admin::records::login::Login;
+use admin::request::Request;
+use registry::annotations::{self, Edits};
+use registry::sizes::{Size, class_edits, class_of, shortfall};
 use registry::{
     ClusterChange, ClusterPhase, ClusterStatus, DbState, InstanceSpec, InstanceStatus, ProblemCode,
 };
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action, aws_options, certificates, clusters, options, subnets, tags};
-use crate::model::events::Source;
-use crate::model::groups::{self, Group};
-use crate::model::login::Login;
+use super::{aws_options, certificates, options, subnets};
+use crate::errors::{CONFLICT, refused};
 use crate::model::names::{INSTANCE, INSTANCE_GROUP, new_name};
-use crate::model::notes::{self, Edits, Operation};
-use crate::model::state::{self, State};
 use crate::model::subnets::name_of;
-use crate::model::{engines, store};
+use crate::model::{engines, groups, tags};
 use crate::protocol::error::require;
+use crate::state::{self, State};
 use crate::{Error, Params, Result};
 
 const OPTIONS: &str = "DBInstanceIdentifier DBInstanceClass Engine EngineVersion PromotionTier \
@@ -75,11 +80,14 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     let (instance, observed) = (&cluster.instances[at], &status.instances[at]);
     let (annotations, address) = (&instance.annotations, instance.listener.address);
     let host = cluster.instance_dns_name(instance).unwrap_or_else(|| address.ip().to_string());
-    let failure =
-        cluster.annotations.get(notes::FAILURE).filter(|_| observed.state != DbState::Deleting);
+    let failure = annotations::FAILURE
+        .text(&cluster.annotations)
+        .filter(|_| observed.state != DbState::Deleting);
     let stall = status.problem.as_ref().filter(|_| state::is_stall(status.state));
     let shortfall = shortfall(instance);
-    let problems = failure.into_iter().chain(observed.problem.as_ref().or(stall)).chain(&shortfall);
+    let problems = failure
+        .into_iter()
+        .chain(observed.problem.iter().chain(stall).take(1).chain(&shortfall).map(String::as_str));
     let problems = problems
         .map(|message| json!({ "StatusType": "instance", "Normal": false, "Message": message }));
     let is_full = status.state == DbState::StorageFull && observed.is_writer;
@@ -89,7 +97,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     };
     let own_status = match Operation::of(cluster) {
         _ if failure.is_some() => "failed",
-        Some(Operation::Rename { .. } | Operation::Upgrade(_)) => state.status(status),
+        Some(Operation::Rename(_) | Operation::Upgrade(_)) => state.status(status),
         _ => state::state_name(own_state),
     };
     let mut described = json!({
@@ -99,7 +107,7 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
         "DBClusterIdentifier": cluster.name,
         "DBInstanceStatus": own_status,
         "StatusInfos": problems.collect::<Vec<_>>(),
-        "InstanceCreateTime": annotations.get(notes::CREATED),
+        "InstanceCreateTime": annotations::CREATED.text(annotations),
         "DBInstanceClass": class_of(instance),
         "Engine": engines::name(&cluster.engine),
         "EngineVersion": engines::version_of(cluster),
@@ -113,12 +121,12 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
             "ParameterApplyStatus": apply_status(status, observed),
         }],
         "StorageEncrypted": state.is_encrypted,
-        "BackupRetentionPeriod": clusters::retention_days(state, cluster),
-        "PreferredMaintenanceWindow": annotations.get(notes::MAINTENANCE_WINDOW),
-        "AutoMinorVersionUpgrade": notes::is_set(annotations, notes::MINOR_UPGRADES),
-        "CopyTagsToSnapshot": notes::is_set(annotations, notes::COPY_TAGS),
+        "BackupRetentionPeriod": options::retention_days(state, cluster),
+        "PreferredMaintenanceWindow": annotations::MAINTENANCE_WINDOW.text(annotations),
+        "AutoMinorVersionUpgrade": annotations::MINOR_UPGRADES.is_true(annotations),
+        "CopyTagsToSnapshot": annotations::COPY_TAGS.is_true(annotations),
         "PendingModifiedValues": {},
-        "TagList": tags::describe(&notes::tags(annotations)),
+        "TagList": tags::describe(&annotations::tags(annotations)),
     });
     aws_options::describe(&[annotations, &cluster.annotations], &mut described);
     for list in ["DBSecurityGroups", "OptionGroupMemberships", "ReadReplicaDBInstanceIdentifiers"] {
@@ -129,7 +137,8 @@ fn describe(state: &State<'_>, status: &ClusterStatus, at: usize) -> Value {
     described["DBSubnetGroup"] =
         subnets.unwrap_or_else(|_| json!({ subnets::NAME: name_of(cluster) }));
     described["CACertificateIdentifier"] = cluster.domain().map(|_| certificates::NAME).into();
-    described["PreferredBackupWindow"] = json!(cluster.annotations.get(notes::BACKUP_WINDOW));
+    described["PreferredBackupWindow"] =
+        json!(annotations::BACKUP_WINDOW.text(&cluster.annotations));
     described["MultiAZ"] = false.into();
     described
 }
@@ -171,7 +180,7 @@ fn read_options(
     )?;
     if let Some(class) = params.text("DBInstanceClass") {
         let of_class =
-            class_edits(class, notes::get(&status.cluster.annotations, notes::CAPACITY_MAX));
+            class_edits(class, annotations::CAPACITY_MAX.get(&status.cluster.annotations));
         edits.extend(of_class.map_err(|why| Error::value(format!("DBInstanceClass: {why}")))?);
     }
     let group = options::group(state, params, ("DBParameterGroupName", INSTANCE_GROUP), engine)?;
@@ -189,23 +198,24 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     let status = state.named_cluster(params)?;
     require(state.instance(&name).is_err(), || INSTANCE.exists(&name))?;
     params.required("DBInstanceClass")?;
-    let (edits, tier, group) = read_options(state, params, status)?;
+    let (mut edits, tier, group) = read_options(state, params, status)?;
+    edits.extend(options::creation_edits(params)?);
     let spec = InstanceSpec {
         name: name.clone(),
         zone: params.text("AvailabilityZone").map(str::to_owned),
         tier,
         parameters: group.map(|group| group.values()).unwrap_or_default(),
-        annotations: notes::initial(edits, tags::given(params)?),
+        annotations: annotations::initial(edits),
     };
-    let cluster = &status.cluster;
-    let changes = vec![ClusterChange::AddInstance(spec)];
-    let changed = state.control.change_cluster_at(&cluster.name, Some(cluster.version), changes);
+    let request = Request { new_instances: vec![spec], ..Request::default() };
+    let changed = request.modify(&state.api.front, status, &Log);
     let is_taken = || State::load(state.api).is_ok_and(|now| now.instance(&name).is_ok());
-    let changed = changed.map_err(|error| match error.code() {
-        Some(ProblemCode::InUse) if is_taken() => Error::new(store::CONFLICT, error),
-        Some(ProblemCode::InUse) => Error::new("InstanceQuotaExceeded", error),
-        _ => error.into(),
-    })?;
+    let changed =
+        changed.map_err(|error| match error.downcast_ref().and_then(registry::Error::code) {
+            Some(ProblemCode::InUse) if is_taken() => Error::new(CONFLICT, error),
+            Some(ProblemCode::InUse) => Error::new("InstanceQuotaExceeded", error),
+            _ => refused(error),
+        })?;
     Ok(answer(state, &changed, &name))
 }
 
@@ -235,9 +245,9 @@ fn modify(state: &State<'_>, params: &Params) -> Result<Value> {
     let (status, InstanceStatus { name, pending_reboot, .. }) = named(state, params)?;
     let (annotations, tier, group) = read_options(state, params, status)?;
     let parameters = group.map(|group| group.values());
-    let size = status.cluster.instance(name).and_then(Size::of).map(Size::encode);
-    let is_resized =
-        annotations.get(WANTED).is_some_and(|wanted| *wanted != size || *pending_reboot);
+    let size = status.cluster.instance(name).and_then(Size::of);
+    let is_resized = annotations::WANTED_SIZE.is_edited_by(&annotations)
+        && (annotations::WANTED_SIZE.set_by(&annotations) != size || *pending_reboot);
     let mut changes =
         vec![ClusterChange::ModifyInstance { name: name.clone(), tier, parameters, annotations }];
     if is_resized
@@ -278,11 +288,11 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
     })?;
     let is_last =
         status.instances.iter().all(|of| of.name == *name || of.state == DbState::Deleting);
-    require(!is_last || !notes::is_set(&cluster.annotations, notes::DELETION_PROTECTION), || {
+    require(!is_last || !annotations::DELETION_PROTECTION.is_true(&cluster.annotations), || {
         Error::combination(format!(
             "{name} is the last instance of the protected DB cluster {}; {}",
             cluster.name,
-            super::clusters::how_to_unprotect(&cluster.name)
+            admin::operation::how_to_unprotect(&cluster.name)
         ))
     })?;
     change(state, status, name, vec![ClusterChange::RemoveInstance(name.clone())])

@@ -1,11 +1,11 @@
 //! What the console shows of the API's resources, from one reading of the state.
 
+use admin::records::events::{NODES, of};
 use registry::sizes::{Resources, reserved_bytes};
 use serde_json::{Value, json};
 
 use super::{clusters, events, global, instances, snapshots};
-use crate::model::events::{NODES, of};
-use crate::model::state::State;
+use crate::state::State;
 use crate::{Result, Time};
 
 const EVENTS_MAX: usize = 50;

@@ -1,17 +1,17 @@
 //! Actions on parameter groups. Those of clusters and of instances differ only in their names.
 
-use registry::Parameters;
+use admin::operation::Operation;
+use admin::records::groups::{Group, Setting};
+use admin::records::store::Stored;
+use registry::{Parameters, annotations};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action, tags};
-use crate::model::groups::{self, Group, Setting};
 use crate::model::names::{self, Kind, new_name};
-use crate::model::notes::Operation;
-use crate::model::state::State;
-use crate::model::store::Stored;
-use crate::model::{engines, notes};
+use crate::model::{engines, groups, tags};
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result};
 
 const GROUPS_MAX: usize = 200;
@@ -114,7 +114,7 @@ impl Level {
         json!({
             self.name: group.name,
             format!("{}Arn", self.group): state.arn(self.kind, &group.name),
-            FAMILY: group.family(),
+            FAMILY: groups::family(group),
             "Description": group.description,
         })
     }
@@ -264,8 +264,9 @@ impl Level {
 
     fn delete(&self, state: &State<'_>, params: &Params) -> Result<Value> {
         let group = self.changeable(state, params)?;
-        let uses =
-            |annotations: &Parameters| annotations.get(notes::GROUP) == Some(&group.value.name);
+        let uses = |annotations: &Parameters| {
+            annotations::GROUP.text(annotations) == Some(&group.value.name)
+        };
         for cluster in state.clusters.iter().map(|status| &status.cluster) {
             let is_used = match self.kind == names::CLUSTER_GROUP {
                 true => uses(&cluster.annotations),
@@ -277,7 +278,7 @@ impl Level {
                 invalid_state(&group.value, &format!("is in use in DB cluster {}", cluster.name))
             })?;
         }
-        group.delete(state.control).map(|()| Value::Null)
+        Ok(group.delete(state.control).map(|()| Value::Null)?)
     }
 }
 

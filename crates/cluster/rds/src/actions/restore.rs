@@ -1,16 +1,18 @@
 //! Actions that create a cluster from a snapshot, a moment or a live cluster. They check the request and record it;
 //! the reconciler creates the volume.
 
-use registry::{ClusterSpec, DISCARD_INHERITED};
+use admin::operation::{CloneVolume, Kind, Point, Restore};
+use admin::records::login::Login;
+use admin::request::{NewCluster, Request};
+use registry::annotations::{CLONE_GROUP, ENGINE_VERSION};
 use serde_json::Value;
 
-use super::{Action, action, aws_options, clusters, options, snapshots, subnets};
+use super::action::{Action, action};
+use super::{aws_options, clusters, options, snapshots, subnets};
 use crate::model::engines;
-use crate::model::login::Login;
-use crate::model::notes::{self, Operation};
-use crate::model::periods::Periods;
-use crate::model::state::State;
-use crate::{Error, Params, Point, Result};
+use crate::periods::Periods;
+use crate::state::State;
+use crate::{Error, Params, Result};
 
 pub(super) const ACTIONS: &[Action] = &[
     action(
@@ -38,28 +40,23 @@ pub(super) const ACTIONS: &[Action] = &[
 fn create(
     state: &State<'_>,
     params: &Params,
-    mut spec: ClusterSpec,
-    operation: &Operation,
+    (mut request, mut new): (Request, NewCluster),
+    copy: impl Kind,
     login: Login,
 ) -> Result<Value> {
-    spec.existing_volume = true;
+    new.has_volume = true;
     // A group that is named decides alone. Without one, the copy keeps its source's parameters.
-    let has_group = params.text("DBClusterParameterGroupName").is_some();
-    if has_group && spec.engine.profile().copies_inherit_parameters {
-        spec.parameters.insert(DISCARD_INHERITED.into(), "*".into());
-    }
-    spec.annotations.insert(notes::OPERATION.into(), operation.to_note());
-    login.pass_to(&mut spec);
-    Ok(clusters::answer(state, &options::create(state, &spec)?))
+    request.discards_inherited = params.text("DBClusterParameterGroupName").is_some();
+    request.operation = Some(state.check(&new.name, copy)?);
+    request.annotations.extend(login.edits());
+    Ok(clusters::answer(state, &options::create(state, &request, &new)?))
 }
 
 fn from_snapshot(state: &State<'_>, params: &Params) -> Result<Value> {
     let snapshot = snapshots::restorable(state, params.required("SnapshotIdentifier")?)?;
     engines::check_same(params, &snapshot.engine)?;
-    let spec = options::new_cluster(state, params, snapshot.engine.clone())?;
-    let point = snapshot.point();
-    let operation = Operation::Restore { source: snapshot.volume, point };
-    create(state, params, spec, &operation, snapshot.login)
+    let new = options::new_cluster(state, params, snapshot.engine.clone())?;
+    create(state, params, new, Restore::of(snapshot.volume, snapshot.point()), snapshot.login)
 }
 
 fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -67,8 +64,10 @@ fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
     let cluster = &status.cluster;
     state.require_alive(status)?;
     let volume = state.database_volume(cluster)?.id;
-    let mut spec = options::new_cluster(state, params, cluster.engine.clone())?;
-    spec.annotations.insert(notes::ENGINE_VERSION.into(), engines::version_of(cluster).into());
+    let (mut request, new) = options::new_cluster(state, params, cluster.engine.clone())?;
+    request
+        .annotations
+        .extend([ENGINE_VERSION.edit(Some(engines::version_of(cluster).to_owned()))]);
     let is_clone =
         params.parsed("RestoreType", "full-copy or copy-on-write", |kind| match kind {
             "full-copy" => Some(false),
@@ -76,19 +75,22 @@ fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
         })?;
     let (time, is_latest) =
         (params.time("RestoreToTime")?, params.is_set("UseLatestRestorableTime")?);
-    let operation = match (is_clone == Some(true), time, is_latest) {
+    let restore = match (is_clone == Some(true), time, is_latest) {
         (true, None, _) => {
-            let group = notes::get(&cluster.annotations, notes::CLONE_GROUP).unwrap_or(cluster.id);
-            spec.annotations.insert(notes::CLONE_GROUP.into(), group.to_string());
-            Operation::Clone { source: volume }
+            let group = CLONE_GROUP.get(&cluster.annotations).unwrap_or(cluster.id);
+            request.annotations.extend([CLONE_GROUP.edit(Some(group))]);
+            return create(
+                state,
+                params,
+                (request, new),
+                CloneVolume { source: volume },
+                Login::of(cluster),
+            );
         }
         (true, Some(_), _) => {
             return Err(Error::combination("a copy-on-write restore cannot have a RestoreToTime"));
         }
-        (false, None, true) => {
-            state.require_backup("a full-copy restore")?;
-            Operation::Restore { source: volume, point: Point::Latest }
-        }
+        (false, None, true) => Restore::of(volume, Point::Latest),
         (false, Some(time), false) => {
             let periods = Periods::read(state, cluster, "RestoreToTime")?;
             let source = periods.volume_at(time).ok_or_else(|| {
@@ -97,11 +99,11 @@ fn to_point_in_time(state: &State<'_>, params: &Params) -> Result<Value> {
                     format!("RestoreToTime {}", periods.refusal(time)),
                 )
             })?;
-            Operation::Restore { source, point: Point::Time(time) }
+            Restore::of(source, Point::Time(time))
         }
         (false, ..) => {
             return Err(Error::combination("give either RestoreToTime or UseLatestRestorableTime"));
         }
     };
-    create(state, params, spec, &operation, Login::of(cluster))
+    create(state, params, (request, new), restore, Login::of(cluster))
 }

@@ -1,18 +1,19 @@
 //! Actions on snapshots.
 
+use admin::records::snapshots::{self, Original, Snapshot, Status};
+use admin::records::store::Stored;
 use admin::snapshots::{API_RECORDS, is_needed_by};
 use registry::{DbCluster, VolumeInfo};
 use serde_json::{Value, json};
 use types::VolumeId;
 
+use super::action::{Action, action};
+use super::automated;
 use super::listing::{self, Listing};
-use super::{Action, action, automated, clusters, tags};
-use crate::model::engines;
-use crate::model::names::{SNAPSHOT, new_name};
-use crate::model::snapshots::{self, Original, Snapshot, Status};
-use crate::model::state::State;
-use crate::model::store::Stored;
+use crate::model::names::{SNAPSHOT, new_name, resource_id};
+use crate::model::{engines, snapshot_names, tags};
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result, Time};
 
 const NAME: &str = "DBClusterSnapshotIdentifier";
@@ -58,7 +59,7 @@ pub(super) fn describe(state: &State<'_>, snapshot: &Snapshot) -> Value {
         NAME: snapshot.name,
         "DBClusterSnapshotArn": state.arn(SNAPSHOT, &snapshot.name),
         "DBClusterIdentifier": snapshot.cluster,
-        "DbClusterResourceId": clusters::resource_id(snapshot.cluster_id),
+        "DbClusterResourceId": resource_id(snapshot.cluster_id),
         "Status": if is_missing { json!("unavailable") } else { json!(snapshot.status) },
         "PercentProgress": if snapshot.status == Status::Available { 100 } else { 0 },
         "SnapshotType": if snapshot.is_automated() { "automated" } else { "manual" },
@@ -90,7 +91,7 @@ pub(super) fn check_new<'a>(
 
 fn check_name(state: &State<'_>, cluster: &str, name: &str) -> Result<()> {
     state.require_backup("a snapshot")?;
-    let is_taken = snapshots::matching(&state.snapshots, name)
+    let is_taken = snapshot_names::matching(&state.snapshots, name)
         .iter()
         .any(|other| other.value.name == name || other.value.cluster == cluster);
     require(!is_taken, || SNAPSHOT.exists(name))?;
@@ -131,7 +132,8 @@ fn copy(state: &State<'_>, params: &Params) -> Result<Value> {
     }
     let source =
         Some(Original { name: from.name.clone(), volume: from.volume, point: from.point() });
-    let (key, backup_name) = (format!("{API_RECORDS}{name}"), snapshots::new_backup_name(&name));
+    let (key, backup_name) =
+        (format!("{API_RECORDS}{name}"), snapshot_names::new_backup_name(&name));
     // It has no volume until the reconciler has restored one.
     let copy = Snapshot {
         name,
@@ -153,7 +155,7 @@ fn create(state: &State<'_>, params: &Params) -> Result<Value> {
     let volume = check_new(state, &status.cluster, &name)?.id;
     state.require_status(status, &["available", "backing-up", "stopped"])?;
     let mut snapshot =
-        snapshots::new(&status.cluster, volume, &name, snapshots::new_backup_name(&name));
+        snapshots::new(&status.cluster, volume, &name, snapshot_names::new_backup_name(&name));
     let tags = tags::given(params)?;
     if !tags.is_empty() {
         snapshot.value.tags = tags;

@@ -1,15 +1,16 @@
 //! Actions on subnet groups.
 
+use admin::records::store::Stored;
 use registry::{ClusterChange, DbCluster};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action, tags};
 use crate::model::names::SUBNET_GROUP;
-use crate::model::state::State;
-use crate::model::store::Stored;
 use crate::model::subnets::{DEFAULT, SubnetGroup, name_of};
+use crate::model::tags;
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result};
 
 pub(super) const NAME: &str = "DBSubnetGroupName";
@@ -144,6 +145,6 @@ fn delete(state: &State<'_>, params: &Params) -> Result<Value> {
         Some(user) => {
             Err(invalid_state(&group.value.name, &format!("is in use in DB cluster {}", user.name)))
         }
-        None => group.delete(state.control).map(|()| Value::Null),
+        None => Ok(group.delete(state.control).map(|()| Value::Null)?),
     }
 }

@@ -1,57 +1,26 @@
-//! Actions on tags. A tag is any text.
+//! Actions on tags.
 
 use registry::ClusterChange;
+use registry::annotations::{self, Edits, Tags};
 use serde_json::{Value, json};
 
-use super::{Action, action, automated, global};
+use super::action::{Action, action};
+use super::{automated, global};
 use crate::model::names::{
     CLUSTER, CLUSTER_GROUP, ENDPOINT, GLOBAL, INSTANCE, INSTANCE_GROUP, SNAPSHOT, SUBNET_GROUP,
     split_arn,
 };
-use crate::model::notes::{self, Edits, Tags};
-use crate::model::state::State;
+use crate::model::tags::{check_count, describe, given};
 use crate::model::{groups, subnets};
 use crate::protocol::error::require;
+use crate::state::State;
 use crate::{Error, Params, Result};
-
-const TAGS_MAX: usize = 50;
-const KEY_CHARS_MAX: usize = 128;
-const VALUE_CHARS_MAX: usize = 256;
 
 pub(super) const ACTIONS: &[Action] = &[
     action("AddTagsToResource", add, &["ResourceName Tags"]),
     action("RemoveTagsFromResource", remove, &["ResourceName TagKeys"]),
     action("ListTagsForResource", list, &["ResourceName"]),
 ];
-
-pub(super) fn describe(tags: &Tags) -> Vec<Value> {
-    tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })).collect()
-}
-
-/// The tags in a request.
-pub(super) fn given(params: &Params) -> Result<Tags> {
-    let mut tags = Tags::new();
-    for tag in params.list("Tags")? {
-        let (key, value) = (tag.required("Key")?, tag.text("Value").unwrap_or_default());
-        require(
-            key.chars().count() <= KEY_CHARS_MAX && value.chars().count() <= VALUE_CHARS_MAX,
-            || {
-                Error::value(format!(
-                    "a tag's Key has at most {KEY_CHARS_MAX} characters and its Value {VALUE_CHARS_MAX}"
-                ))
-            },
-        )?;
-        tags.insert(key.to_owned(), value.to_owned());
-    }
-    check_count(tags)
-}
-
-fn check_count(tags: Tags) -> Result<Tags> {
-    require(tags.len() <= TAGS_MAX, || {
-        Error::value(format!("a resource may have at most {TAGS_MAX} tags"))
-    })?;
-    Ok(tags)
-}
 
 /// Writes a resource's new tags.
 type Save<'a> = Box<dyn FnOnce(Tags) -> Result<()> + 'a>;
@@ -80,7 +49,7 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
         let old = snapshot.value.tags.clone();
         let save = move |tags| {
             snapshot.value.tags = tags;
-            snapshot.save(control)
+            Ok(snapshot.save(control)?)
         };
         return Ok((old, Box::new(save)));
     }
@@ -92,7 +61,7 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
                 Error::value("the default subnet group cannot be tagged")
             })?;
             group.value.tags = tags;
-            group.save(control)
+            Ok(group.save(control)?)
         };
         return Ok((old, Box::new(save)));
     }
@@ -110,7 +79,7 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
                 Error::value("a default parameter group cannot be tagged")
             })?;
             group.value.tags = tags;
-            group.save(control)
+            Ok(group.save(control)?)
         };
         return Ok((old, Box::new(save)));
     }
@@ -141,10 +110,13 @@ fn resource<'a>(state: &'a State<'_>, params: &Params) -> Result<(Tags, Save<'a>
     };
     let save = move |tags: Tags| {
         state
-            .change(cluster, vec![change(notes::tag_edits(&notes::tags(annotations), &tags))])
+            .change(
+                cluster,
+                vec![change(annotations::tag_edits(&annotations::tags(annotations), &tags))],
+            )
             .map(drop)
     };
-    Ok((notes::tags(annotations), Box::new(save)))
+    Ok((annotations::tags(annotations), Box::new(save)))
 }
 
 fn add(state: &State<'_>, params: &Params) -> Result<Value> {

@@ -6,10 +6,10 @@ use registry::EngineVersion;
 use registry::sizes::{Resources, SERVERLESS, Size, UNSIZED, class_edits};
 use serde_json::{Value, json};
 
+use super::action::{Action, action};
 use super::listing::{self, Listing};
-use super::{Action, action};
 use crate::model::engines;
-use crate::model::state::State;
+use crate::state::State;
 use crate::{Params, Result};
 
 /// Other families and sizes are accepted too.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::records::snapshots::{Snapshot, Status};
 use types::VolumeId;
 
-use super::snapshots::{Snapshot, Status};
 use crate::Time;
 
 /// A snapshot in the backup.
@@ -81,7 +81,7 @@ impl<'a> Listing<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::snapshots::example;
+    use crate::model::snapshot_names::example;
 
     fn found(volume: u8, key: &str, time: i64) -> Found<'_> {
         let volume = VolumeId(volume.into());

@@ -4,15 +4,15 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use admin::records::events::Source;
+use admin::records::login::Login;
+use admin::records::snapshots::{self, Snapshot, Status};
+use admin::records::store::{self, Stored};
 use admin::snapshots::{API_RECORDS, Backup};
+use registry::annotations::Tags;
 use registry::{Client, DbCluster, NameSuffix};
 
 use super::comparison::{Found, Listing};
-use super::events::Source;
-use super::login::Login;
-use super::notes::{self, Tags};
-use super::snapshots::{self, Snapshot, Status};
-use super::store::{CONFLICT, Stored};
 use crate::{Backend, Result, Time};
 
 /// After so long, a request makes do with the records as they are.
@@ -148,9 +148,9 @@ impl Discovery {
 }
 
 /// False if another request or server has come first.
-fn is_written(outcome: Result<()>) -> Result<bool> {
+fn is_written(outcome: store::Result<()>) -> store::Result<bool> {
     match outcome {
-        Err(error) if error.code == CONFLICT => Ok(false),
+        Err(error) if store::is_conflict(&error) => Ok(false),
         outcome => outcome.map(|()| true),
     }
 }
@@ -166,10 +166,10 @@ fn listing(backups: &[Backup]) -> Listing<'_> {
             cluster: &backup.name,
             name: &snapshot.name,
             key: &snapshot.key,
-            time: Time(snapshot.time.0),
+            time: snapshot.time,
         })
     });
-    let began = backups.iter().map(|backup| (backup.volume, Time(backup.created.0)));
+    let began = backups.iter().map(|backup| (backup.volume, backup.created));
     Listing { began: began.collect(), found: found.collect() }
 }
 
@@ -190,7 +190,7 @@ fn describe(
         time,
         cluster: backup.name.clone(),
         cluster_id: cluster.map_or(0, |cluster| cluster.id),
-        cluster_created: cluster.and_then(|cluster| notes::created(&cluster.annotations)),
+        cluster_created: cluster.and_then(snapshots::created),
         engine: backup.engine.clone(),
         port: cluster.map_or(backup.engine.default_port(), |cluster| cluster.port),
         login: cluster.map(Login::of).unwrap_or_default(),

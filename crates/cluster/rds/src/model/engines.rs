@@ -2,9 +2,8 @@
 
 use input::abbreviate;
 use registry::sizes::Resources;
-use registry::{Client, DbCluster, EngineVersion};
+use registry::{Client, DbCluster, EngineVersion, annotations};
 
-use super::notes;
 use crate::protocol::error::require;
 use crate::{Error, Params, Result};
 
@@ -41,12 +40,12 @@ pub(crate) fn stands_for(given: &str, engine: &EngineVersion) -> bool {
 }
 
 /// The version that was asked for, while it still means the engine's. Terraform takes any other for a change.
-pub(crate) fn shown<'a>(label: Option<&'a String>, engine: &'a EngineVersion) -> &'a str {
+pub(crate) fn shown<'a>(label: Option<&'a str>, engine: &'a EngineVersion) -> &'a str {
     label.filter(|label| stands_for(label, engine)).unwrap_or(&engine.version)
 }
 
 pub(crate) fn version_of(cluster: &DbCluster) -> &str {
-    shown(cluster.annotations.get(notes::ENGINE_VERSION), &cluster.engine)
+    shown(annotations::ENGINE_VERSION.text(&cluster.annotations), &cluster.engine)
 }
 
 /// The family that goes with a version as it was asked for.

@@ -1,85 +1,30 @@
-//! Parameter groups, for clusters and for instances. A record has a copy of its group's parameters, which the
-//! reconciler keeps current (rule A5).
+//! Finds parameter groups, and keeps the records' copies of them current (rule A5).
 
-use std::collections::BTreeMap;
-
-use registry::annotations::DEFERRED;
-use registry::{Client, ClusterChange, DbCluster, EngineVersion, Parameters};
-use serde::{Deserialize, Serialize};
+use admin::records;
+use admin::records::events::Source;
+use admin::records::group_copies::{self, Held, held};
+use admin::records::groups::{FOLDER, Group, Setting};
+use admin::records::store::{self, Stored};
+use registry::annotations::GROUP;
+use registry::{Client, DbCluster, EngineVersion, Parameters};
 
 use super::engines;
-use super::events::Source;
-use super::group_copies::{self, Held, held};
 use super::names::{Kind, split_arn};
-use super::notes::{self, Edits, Tags};
-use super::store::{self, Stored};
 use crate::Result;
 
-const FOLDER: &str = "rds/groups/";
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Group {
-    pub name: String,
-    pub engine: EngineVersion,
-    /// As it was given; missing in a record of 0.2.0.
-    #[serde(default)]
-    pub family: Option<String>,
-    pub description: String,
-    /// Counts changes of the parameters.
-    pub revision: u64,
-    pub parameters: BTreeMap<String, Setting>,
-    pub tags: Tags,
+/// The empty group that every engine has. It is not stored.
+fn default_of(engine: &EngineVersion) -> Group {
+    let description = format!("Default parameters of {engine}");
+    let name = format!("default.{}", engines::family(engine));
+    Group { name, engine: engine.clone(), description, ..Group::default() }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Setting {
-    pub value: String,
-    pub apply_method: String,
-}
-
-impl Group {
-    /// The empty group that every engine has. It is not stored.
-    pub fn default_of(engine: &EngineVersion) -> Group {
-        let description = format!("Default parameters of {engine}");
-        let name = format!("default.{}", engines::family(engine));
-        Group { name, engine: engine.clone(), description, ..Group::default() }
-    }
-
-    pub fn family(&self) -> String {
-        self.family.clone().unwrap_or_else(|| engines::family(&self.engine))
-    }
-
-    /// Gives an instance this group.
-    pub fn for_instance(&self, name: &str) -> ClusterChange {
-        ClusterChange::ModifyInstance {
-            name: name.to_owned(),
-            tier: None,
-            parameters: Some(self.values()),
-            annotations: self.edits(),
-        }
-    }
-
-    pub fn is_default(&self) -> bool {
-        self.name.starts_with("default.")
-    }
-
-    pub fn values(&self) -> Parameters {
-        self.parameters.iter().map(|(name, of)| (name.clone(), of.value.clone())).collect()
-    }
-
-    /// The annotations of a record that has these parameters.
-    pub fn edits(&self) -> Edits {
-        let note = |name: &str, value: String| (name.into(), (!self.is_default()).then_some(value));
-        let revision = note(notes::GROUP_REVISION, self.revision.to_string());
-        let mut deferred = self.values();
-        deferred.retain(|name, _| self.parameters[name].apply_method == "pending-reboot");
-        let deferred = serde_json::to_string(&deferred).ok().filter(|_| !deferred.is_empty());
-        [note(notes::GROUP, self.name.clone()), revision, (DEFERRED.to_owned(), deferred)].into()
-    }
+pub(crate) fn family(group: &Group) -> String {
+    group.family.clone().unwrap_or_else(|| engines::family(&group.engine))
 }
 
 pub(crate) fn key(kind: Kind, name: &str) -> String {
-    format!("{FOLDER}{}/{name}", kind.arn)
+    records::groups::key(kind.arn, name)
 }
 
 /// The group of a cluster or an instance with these annotations.
@@ -87,13 +32,12 @@ pub(crate) fn name_in(annotations: &Parameters, cluster: &DbCluster) -> String {
     let default = || {
         format!("default.{}", engines::family_for(&cluster.engine, engines::version_of(cluster)))
     };
-    annotations.get(notes::GROUP).cloned().unwrap_or_else(default)
+    GROUP.get(annotations).unwrap_or_else(default)
 }
 
 /// The groups of one kind, with the default ones.
 pub(crate) fn all(control: &Client, kind: Kind) -> Result<Vec<Stored<Group>>> {
-    let defaults =
-        engines::installed(control)?.into_iter().map(|engine| Group::default_of(&engine));
+    let defaults = engines::installed(control)?.into_iter().map(|engine| default_of(&engine));
     let defaults = defaults.map(|group| Stored::new(key(kind, &group.name), group));
     Ok(defaults.chain(store::list(control, &key(kind, ""))?).collect())
 }
@@ -103,11 +47,8 @@ pub(crate) fn find(control: &Client, kind: Kind, name: &str) -> Result<Stored<Gr
     if let Some(family) = name.strip_prefix("default.")
         && let Ok(engine) = engines::of_family(control, family)
     {
-        let group = Group {
-            name: name.clone(),
-            family: Some(family.to_owned()),
-            ..Group::default_of(&engine)
-        };
+        let group =
+            Group { name: name.clone(), family: Some(family.to_owned()), ..default_of(&engine) };
         return Ok(Stored::new(key(kind, name), group));
     }
     let mut all = all(control, kind)?.into_iter();

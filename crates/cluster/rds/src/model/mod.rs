@@ -1,23 +1,16 @@
-//! The API's resources, and where they are stored.
+//! The API's resources.
 //!
 //! Clusters, instances and endpoints are the control plane's own records; what only this API knows of them is in
-//! their annotations (`notes`). Snapshots, parameter groups, backtracks and events are documents (`store`).
+//! their annotations. Snapshots, parameter groups, backtracks and events are documents, whose types are in `admin::records`.
 
-pub(crate) mod backtracks;
 mod comparison;
 pub(crate) mod defaults;
 pub(crate) mod discovery;
 pub(crate) mod engines;
-pub(crate) mod events;
-pub(crate) mod group_copies;
 pub(crate) mod groups;
-pub(crate) mod login;
 pub(crate) mod names;
-pub(crate) mod notes;
-pub(crate) mod periods;
 pub(crate) mod regions;
-pub(crate) mod snapshots;
-pub(crate) mod state;
-pub(crate) mod store;
+pub(crate) mod snapshot_names;
 pub(crate) mod subnets;
+pub(crate) mod tags;
 pub(crate) mod timelines;

@@ -1,5 +1,6 @@
 //! Identifiers and ARNs.
 
+use admin::records::groups;
 use input::abbreviate;
 
 use crate::protocol::error::require;
@@ -45,13 +46,17 @@ pub(crate) const SNAPSHOT: Kind = kind(
     "DBClusterSnapshotAlreadyExistsFault",
 );
 pub(crate) const CLUSTER_GROUP: Kind = kind(
-    "cluster-pg",
+    groups::FOR_CLUSTERS,
     "DB cluster parameter group",
     "DBParameterGroupNotFound",
     "DBParameterGroupAlreadyExists",
 );
-pub(crate) const INSTANCE_GROUP: Kind =
-    kind("pg", "DB parameter group", "DBParameterGroupNotFound", "DBParameterGroupAlreadyExists");
+pub(crate) const INSTANCE_GROUP: Kind = kind(
+    groups::FOR_INSTANCES,
+    "DB parameter group",
+    "DBParameterGroupNotFound",
+    "DBParameterGroupAlreadyExists",
+);
 pub(crate) const SUBNET_GROUP: Kind =
     kind("subgrp", "DB subnet group", "DBSubnetGroupNotFoundFault", "DBSubnetGroupAlreadyExists");
 pub(crate) const GLOBAL: Kind = kind(
@@ -93,16 +98,13 @@ pub(crate) fn split_arn(arn: &str) -> Option<(&str, &str, &str)> {
 pub(crate) fn new_name(params: &Params, parameter: &str) -> Result<String> {
     let name = params.required(parameter)?;
     let length_max = if parameter.ends_with("GroupName") { 255 } else { 63 };
-    let is_word = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
-    let is_valid = name.len() <= length_max
-        && name.starts_with(|c: char| c.is_ascii_alphabetic())
-        && name.split('-').all(is_word);
-    require(is_valid, || {
-        Error::value(format!(
-            "{parameter} `{}` is not a valid identifier: it begins with a letter, has at most {length_max} \
-             letters, digits and single hyphens, and does not end with a hyphen",
-            abbreviate(name, 100)
-        ))
+    require(admin::is_aws_identifier(name, length_max), || {
+        let (shown, rule) = (abbreviate(name, 100), admin::aws_identifier_rule(length_max));
+        Error::value(format!("{parameter} `{shown}` is not a valid identifier: {rule}"))
     })?;
     Ok(name.to_ascii_lowercase())
+}
+
+pub(crate) fn resource_id(id: u64) -> String {
+    format!("cluster-{id:016X}")
 }

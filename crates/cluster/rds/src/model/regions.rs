@@ -1,6 +1,6 @@
 //! Makes one change in several regions, which have no common transaction (rule A9).
 
-use super::store::CONFLICT;
+use crate::errors::CONFLICT;
 use crate::{Error, Result};
 
 /// Changes the regions in order. After a failure it undoes the change, and names the regions that may still have it.

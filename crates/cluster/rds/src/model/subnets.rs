@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use registry::annotations::ZONES;
+use admin::records::store::{self, Stored};
+use registry::annotations::{self, Edits, Tags, ZONES};
 use registry::{Client, ClusterStatus, DbCluster};
 use serde::{Deserialize, Serialize};
 
-use super::notes::{self, Edits, Tags};
-use super::store::{self, Stored};
 use crate::Result;
 
 const FOLDER: &str = "rds/subnet-groups/";
@@ -51,14 +50,13 @@ impl SubnetGroup {
 
     /// The annotations of a cluster that has this group.
     pub fn edits(&self) -> Edits {
-        let zones = self.zones().map(|zones| zones.join(","));
-        [(notes::SUBNET_GROUP.to_owned(), Some(self.name.clone())), (ZONES.to_owned(), zones)]
-            .into()
+        let zones = self.zones().map(|zones| zones.into_iter().map(str::to_owned).collect());
+        [annotations::SUBNET_GROUP.edit(Some(self.name.clone())), ZONES.edit(zones)].into()
     }
 }
 
 pub(crate) fn name_of(cluster: &DbCluster) -> &str {
-    cluster.annotations.get(notes::SUBNET_GROUP).map_or(DEFAULT, String::as_str)
+    annotations::SUBNET_GROUP.text(&cluster.annotations).unwrap_or(DEFAULT)
 }
 
 /// A group that a recovery of the control store has lost is made from a cluster that uses it.
@@ -71,8 +69,8 @@ pub(crate) fn all(
     all.push(SubnetGroup::of_zones(DEFAULT, "Every zone", zones.iter().map(String::as_str)));
     for ClusterStatus { cluster, .. } in clusters {
         if all.iter().all(|group| group.value.name != name_of(cluster)) {
-            let zones =
-                cluster.annotations.get(ZONES).into_iter().flat_map(|zones| zones.split(','));
+            let zones = ZONES.get(&cluster.annotations).unwrap_or_default();
+            let zones = zones.iter().map(String::as_str);
             all.push(SubnetGroup::of_zones(name_of(cluster), "Recovered from a DB cluster", zones));
         }
     }

@@ -8,7 +8,7 @@ use input::abbreviate;
 use percent_encoding::percent_decode;
 
 use super::error::{Error, Result, require};
-use crate::time::Time;
+use crate::Time;
 
 const PARAMETERS_MAX: usize = 1000;
 const DEPTH_MAX: usize = 8;

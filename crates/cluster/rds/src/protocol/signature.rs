@@ -9,7 +9,7 @@ use ring::{digest, hmac};
 
 use super::error::{Error, Result, require};
 use super::params::pairs;
-use crate::time::Time;
+use crate::Time;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SERVICE: &str = "rds";

@@ -1,13 +1,14 @@
-//! Deletes the backup of a cluster that was deleted with `DeleteAutomatedBackups`, once its volumes are gone.
+//! Deletes the backup of the volume from which a snapshot was copied, or of a cluster that a server of 0.3.0 has deleted with
+//! `DeleteAutomatedBackups`, once the volumes are gone.
 
-use admin::backups::ClusterBackup;
+use admin::backups::{ClusterBackup, DeletedBackup};
+use admin::operation::Operation;
+use admin::records::events::{MESSAGE_BYTES_MAX, Source};
+use admin::records::snapshots::{self, Snapshot};
+use admin::records::store::Stored;
 
 use crate::Api;
-use crate::model::events::{MESSAGE_BYTES_MAX, Source};
-use crate::model::notes::Operation;
-use crate::model::snapshots::{self, Snapshot};
-use crate::model::state::is_being_removed;
-use crate::model::store::Stored;
+use crate::state::is_being_removed;
 
 /// The folder of those decisions in the control store.
 pub(super) const FOLDER: &str = "rds/backup-deletions/";
@@ -18,7 +19,7 @@ pub(super) fn step(api: &Api, marked: &ClusterBackup, failures: u32) -> anyhow::
     let (control, source) = (&api.control, Source::cluster(marked.name()));
     // Read first: a cluster's record goes after its volumes.
     let is_deleting = control.clusters()?.iter().map(|status| &status.cluster).any(|cluster| {
-        let has_operation = matches!(Operation::of(cluster), Some(Operation::Delete { .. }));
+        let has_operation = matches!(Operation::of(cluster), Some(Operation::Delete(_)));
         cluster.name == marked.name() && (has_operation || is_being_removed(cluster))
     });
     if !marked.is_due(control)? {
@@ -43,10 +44,6 @@ pub(super) fn step(api: &Api, marked: &ClusterBackup, failures: u32) -> anyhow::
             report("failure", format!("Automated backups cannot be deleted yet: {error:#}"));
         }
     })?;
-    let pinned = deleted.iter().find(|backup| backup.kept_for_restore_time.is_some());
-    let rest = pinned.map(|backup| {
-        format!(", but for what a restore may need; see `sixfold backup delete {}`", backup.id)
-    });
-    report("deletion", format!("Automated backups deleted{}", rest.unwrap_or_default()));
+    report("deletion", DeletedBackup::event(&deleted));
     Ok(())
 }

@@ -2,12 +2,12 @@
 //! the rest of its backup (rule A10).
 
 use admin::backups::ClusterBackup;
+use admin::records::snapshots::Snapshot;
+use admin::records::store::Stored;
 use registry::{DeleteVolume, VolumeInfo};
 
 use super::backups::FOLDER;
-use crate::model::snapshots::Snapshot;
-use crate::model::store::Stored;
-use crate::{Api, Time};
+use crate::{Api, Point, Time};
 
 fn volume(api: &Api, copy: &Snapshot) -> anyhow::Result<Option<VolumeInfo>> {
     Ok(api.control.volume_named(&copy.volume_name())?)
@@ -18,7 +18,9 @@ pub(super) fn prepare(api: &Api, copy: &mut Stored<Snapshot>) -> anyhow::Result<
     let Some(source) = copy.value.source.as_ref().filter(|_| copy.value.volume.0 == 0) else {
         return Ok(());
     };
-    let restore = || api.backend.restore(source.volume, &source.point, &copy.value.volume_name());
+    let restore = || {
+        api.backend.restore(source.volume, &Point::of(&source.point)?, &copy.value.volume_name())
+    };
     (copy.value.volume, copy.value.time) =
         (volume(api, &copy.value)?.map_or_else(restore, Ok)?.id, Time::now());
     Ok(copy.save(&api.control)?)

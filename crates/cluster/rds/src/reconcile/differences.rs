@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use admin::records::events::{Event, Source};
 use registry::{Client, ClusterStatus, Difference, ReplicaHealth};
-
-use crate::model::events::{Event, Source};
 
 #[derive(Default)]
 pub(super) struct Recorder {

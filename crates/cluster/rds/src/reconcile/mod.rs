@@ -1,33 +1,28 @@
 //! The reconciler: finishes the work that requests have recorded, also after a crash (rule A3), and records events.
 //!
-//! Each turn reads the records and starts one step for each that needs one. A step runs on its own thread, may be
-//! repeated, and decides from the records alone.
+//! Each turn reads the records. It hands the operations to `admin`'s worker, and starts one step for each snapshot or backup
+//! that needs one. Such a step runs on its own thread, may be repeated, and decides from the records alone.
 
 mod backups;
-mod claims;
 mod copies;
 mod differences;
 mod observer;
-mod operations;
-mod rename;
 mod snapshots;
 mod stalls;
-mod upgrade;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use admin::backups::ClusterBackup;
-use registry::ClusterStatus;
+use admin::operation::{Claims, Records, Worker};
+use admin::records::snapshots::Status;
+use admin::records::{self, events};
 
-use self::claims::Claims;
 use self::observer::Observer;
-use crate::model::notes::Operation;
-use crate::model::snapshots::Status;
-use crate::model::{self, events, groups, state};
-use crate::{Api, Result};
+use crate::model::groups;
+use crate::{Api, Result, errors, state};
 
 const IDLE_TURN: Duration = Duration::from_secs(2);
 const BUSY_TURN: Duration = Duration::from_millis(300);
@@ -36,26 +31,6 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 const STEPS_MAX: usize = 8;
 /// After a failure, a step waits this long times the number of its failures, at most ten times.
 const BACKOFF: Duration = Duration::from_secs(2);
-
-/// Ends the reconciler's wait early.
-#[derive(Default)]
-pub(crate) struct Wakeup {
-    rung: Mutex<bool>,
-    bell: Condvar,
-}
-
-impl Wakeup {
-    pub fn ring(&self) {
-        *self.rung.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.bell.notify_one();
-    }
-
-    fn wait(&self, timeout: Duration) {
-        let rung = self.rung.lock().unwrap_or_else(PoisonError::into_inner);
-        let woken = self.bell.wait_timeout_while(rung, timeout, |rung| !*rung);
-        *woken.unwrap_or_else(PoisonError::into_inner).0 = false;
-    }
-}
 
 /// The steps taken for one record.
 #[derive(Default)]
@@ -78,15 +53,11 @@ impl Jobs {
                 thread.join().unwrap_or_else(|_| Err(anyhow::anyhow!("the step panicked")));
             if let Err(error) = outcome {
                 tracing::warn!(key, "will retry: {error:#}");
-                let is_passing = operations::is_passing(&error);
+                let is_passing = errors::is_passing(&error);
                 job.failures += u32::from(!is_passing);
                 job.retry_at = Some(Instant::now() + BACKOFF * job.failures.clamp(1, 10));
             }
         }
-    }
-
-    fn is_running(&self, key: &str) -> bool {
-        self.0.get(key).is_some_and(|job| job.running.is_some())
     }
 
     /// Starts a step, which is given the number of earlier failures, unless one is running or it is too early.
@@ -105,9 +76,9 @@ impl Jobs {
     }
 }
 
-#[derive(Default)]
 struct Reconciler {
-    operations: Jobs,
+    operations: Worker,
+    has_operations: bool,
     snapshots: Jobs,
     backups: Jobs,
     claims: Claims,
@@ -115,36 +86,60 @@ struct Reconciler {
     expired: Option<Instant>,
 }
 
-pub(crate) fn run(api: &Arc<Api>) {
-    let (mut reconciler, mut problem) = (Reconciler::default(), None);
+impl Api {
+    /// Starts the reconciler, which runs until the process ends.
+    ///
+    /// # Errors
+    /// When its thread cannot be started.
+    pub fn start(self: Arc<Self>) -> std::io::Result<()> {
+        std::thread::Builder::new().name("reconciler".into()).spawn(move || run(&self)).map(drop)
+    }
+}
+
+fn run(api: &Arc<Api>) {
+    let mut reconciler = Reconciler {
+        operations: Worker::new(api.front.clone()),
+        has_operations: false,
+        snapshots: Jobs::default(),
+        backups: Jobs::default(),
+        claims: Claims::new(&api.front),
+        observer: Observer::default(),
+        expired: None,
+    };
+    let mut problem = None;
     loop {
         let outcome = reconciler.turn(api).err();
         if let Some(error) = outcome.as_ref().filter(|_| outcome != problem) {
             tracing::warn!(%error, "cannot reconcile; retrying");
         }
         problem = outcome;
-        let is_idle = reconciler.operations.0.is_empty() && reconciler.snapshots.0.is_empty();
+        let is_idle = !reconciler.has_operations && reconciler.snapshots.0.is_empty();
         api.wakeup.wait(if is_idle || problem.is_some() { IDLE_TURN } else { BUSY_TURN });
     }
 }
 
 impl Reconciler {
     fn turn(&mut self, api: &Arc<Api>) -> Result<()> {
-        self.operations.collect();
         self.snapshots.collect();
         self.backups.collect();
         let control = &api.control;
         let begun = Instant::now();
         // First, so that it covers the clusters' states if the leader is new.
         let health = control.health().inspect_err(|_| self.observer.miss(begun))?;
+        let records = Records::read(control)?;
         let clusters = control.clusters()?;
         self.observer.observe(control, &clusters, &control.topology()?.nodes, &health);
         let claimed = [self.start_backups(api)?, self.start_snapshots(api)?].concat();
-        self.start_operations(api, &clusters, claimed)?;
+        self.claims.release_others(&claimed)?;
+        let operations = records.among(&clusters);
+        self.has_operations =
+            operations.iter().any(|record| !record.is_import() && record.failure().is_none());
+        self.operations.turn(&operations)?;
         let all = clusters.iter().map(|status| &status.cluster);
         groups::reconcile(control, all.filter(|it| !state::is_being_removed(it)))?;
         if self.expired.is_none_or(|at| at.elapsed() > EXPIRE_EVERY) {
             events::expire(control)?;
+            records.sweep(control, &clusters)?;
             self.expired = Some(Instant::now());
         }
         Ok(())
@@ -155,7 +150,7 @@ impl Reconciler {
         let mut keys = Vec::new();
         for marked in ClusterBackup::marked(&api.control, backups::FOLDER)? {
             let key = marked.key().replace('/', ".");
-            if self.claims.hold(api, &key)? {
+            if self.claims.hold(&key)? {
                 let api = Arc::clone(api);
                 self.backups.start(&key, move |failures| backups::step(&api, &marked, failures));
             }
@@ -165,35 +160,13 @@ impl Reconciler {
         Ok(keys)
     }
 
-    /// `keys` has those of the claims that other jobs need.
-    fn start_operations(
-        &mut self,
-        api: &Arc<Api>,
-        clusters: &[ClusterStatus],
-        mut keys: Vec<String>,
-    ) -> Result<()> {
-        for cluster in clusters.iter().map(|status| &status.cluster) {
-            let Some(operation) = Operation::of(cluster) else { continue };
-            let key = cluster.id.to_string();
-            if self.claims.hold(api, &key)? && !self.operations.is_running(&key) {
-                let (api, cluster) = (Arc::clone(api), cluster.clone());
-                self.operations.start(&key, move |failures| {
-                    operations::step(&api, &cluster, &operation, failures)
-                });
-            }
-            keys.push(key);
-        }
-        self.operations.keep(&keys);
-        self.claims.release_others(api, &keys)
-    }
-
     /// Returns the keys of the claims that it needs. Only a copy has one.
     fn start_snapshots(&mut self, api: &Arc<Api>) -> Result<Vec<String>> {
         let mut keys = Vec::new();
-        for snapshot in model::snapshots::all(&api.control)? {
+        for snapshot in records::snapshots::all(&api.control)? {
             if matches!(snapshot.value.status, Status::Creating | Status::Deleting) {
                 let (api, key) = (Arc::clone(api), snapshot.key.replace('/', "."));
-                if snapshot.value.source.is_none() || self.claims.hold(&api, &key)? {
+                if snapshot.value.source.is_none() || self.claims.hold(&key)? {
                     self.snapshots
                         .start(&key, move |failures| snapshots::step(&api, snapshot, failures));
                 }

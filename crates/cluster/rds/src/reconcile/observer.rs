@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use admin::records::events::Source;
 use registry::annotations::LAST_MOVE;
 use registry::{
     Client, ClusterStatus, DbInstance, DbState, Health, InstanceStatus, NodeHealth, NodeInfo,
@@ -10,8 +11,7 @@ use registry::{
 };
 
 use super::{differences, stalls};
-use crate::model::events::Source;
-use crate::model::state::is_stall;
+use crate::state::is_stall;
 
 /// A control plane that is away for longer has had an outage, not an election.
 const OUTAGE_AFTER: Duration = Duration::from_secs(20);
@@ -160,7 +160,7 @@ fn observe_cluster(control: &Client, old: Option<&ClusterStatus>, now: &ClusterS
             new.id == record.id && (&new.listener, new.slot) != (&record.listener, record.slot)
         };
         if let Some(new) = now.cluster.instances.iter().find(has_moved)
-            && let Some(note) = new.annotations.get(LAST_MOVE).filter(|_| !new.listener.external)
+            && let Some(note) = LAST_MOVE.text(&new.annotations).filter(|_| !new.listener.external)
         {
             let message = format!("DB instance {note}");
             Source::instance(cluster, &new.name).record(control, "recovery", &message);

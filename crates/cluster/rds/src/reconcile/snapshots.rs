@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use admin::records::events::{MESSAGE_BYTES_MAX, Source};
+use admin::records::snapshots::{Snapshot, Status};
+use admin::records::store::Stored;
 use anyhow::{Context as _, bail, ensure};
 use registry::BackupState;
 
 use super::copies;
-use super::operations::is_passing;
-use crate::model::events::{MESSAGE_BYTES_MAX, Source};
-use crate::model::snapshots::{Snapshot, Status};
-use crate::model::store::Stored;
+use crate::errors::is_passing;
 use crate::{Api, Backend, Time};
 
 /// A snapshot is given up when so many steps have failed, which takes at least 20 seconds.
@@ -74,7 +74,7 @@ fn withdraw(backend: &dyn Backend, snapshot: &Snapshot) -> anyhow::Result<()> {
         // A snapshot has no time while a new archiver takes over, but is still listed.
         let mut listed = backend.snapshots()?.into_iter().flat_map(|backup| backup.snapshots);
         let is_listed = listed.any(|found| {
-            found.volume == *volume && found.key == *backup_name && found.time.0 == time.0
+            found.volume == *volume && found.key == *backup_name && found.time == *time
         });
         if !is_listed {
             return Ok(());
@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
     use crate::Point;
-    use crate::model::snapshots::example;
+    use crate::model::snapshot_names::example;
 
     /// A backup with at most one snapshot.
     struct OneSnapshot {

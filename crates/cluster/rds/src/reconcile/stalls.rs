@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use admin::operation::Operation;
+use admin::records::events::{self, Event, Source};
 use registry::{Client, ClusterStatus, DbState};
-
-use crate::model::events::{self, Event, Source};
-use crate::model::notes::Operation;
 
 /// These events' messages begin so, and no others do.
 const PREFIX: &str = "Writes ";

@@ -51,6 +51,7 @@ struct Following {
     /// What there is to say instead of how far replication is.
     state: Option<String>,
     repaired: Vec<String>,
+    is_caught_up: bool,
 }
 
 /// A cutover keeps the turn until its command ends.
@@ -176,13 +177,16 @@ impl ImportSource for Source {
     }
 
     fn progress(&self, dir: &Path) -> Result<String> {
-        let (mut status, following) = (Status::of(dir)?, self.following.borrow());
+        let mut status = Status::of(dir)?;
+        let mut following = self.following.borrow_mut();
         let compares = following.next_round.is_some();
         if !compares {
             Turn::take(dir)?;
             status = Status::of(dir)?.without_difference()?;
         }
         let lag = status.get("Seconds_Behind_Master").parse::<u64>().ok();
+        following.is_caught_up =
+            status.get("Slave_IO_Running") == "Yes" && lag == Some(0) && following.state.is_none();
         Ok(match (status.get("Slave_IO_Running"), status.get("Last_IO_Error"), &following.state) {
             ("Yes", _, Some(state)) if lag < Some(10) => state.clone(),
             ("Yes", ..) if lag == Some(0) && compares => match &following.repaired[..] {
@@ -199,6 +203,10 @@ impl ImportSource for Source {
             (_, "", _) => "connecting".to_owned(),
             (_, error, _) => format!("not connected: {error}"),
         })
+    }
+
+    fn is_caught_up(&self) -> bool {
+        self.following.borrow().is_caught_up
     }
 
     fn compare(&self, dir: &Path, report: &dyn Fn(&str) -> Result<()>) -> Result<()> {

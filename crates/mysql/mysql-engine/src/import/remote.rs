@@ -29,23 +29,24 @@ pub(super) struct Address {
 
 impl Address {
     pub fn parse(text: &str) -> Result<Address> {
-        let url = Url::parse(text).with_context(|| format!("--from is not a valid URL; {FORM}"))?;
+        let url =
+            Url::parse(text).with_context(|| format!("the source is not a valid URL; {FORM}"))?;
         let decode =
             |part| Ok::<_, anyhow::Error>(percent_decode_str(part).decode_utf8()?.into_owned());
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         ensure!(
             !host.is_empty() && !url.username().is_empty(),
-            "--from lacks a user or a host; {FORM}"
+            "the source's URL lacks a user or a host; {FORM}"
         );
         ensure!(
             matches!(url.path(), "" | "/"),
-            "an import copies the whole server; remove the database from --from"
+            "an import copies the whole server; remove the database from the source's URL"
         );
         let mut authority = None;
         for (name, value) in url.query_pairs() {
             ensure!(
                 matches!(&*name, "ssl-ca" | "ssl_ca"),
-                "--from has the parameter {name}; only ssl-ca is known"
+                "the source's URL has the parameter {name}; only ssl-ca is known"
             );
             authority = Some(std::path::absolute(&*value)?.display().to_string());
         }

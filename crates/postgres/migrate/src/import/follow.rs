@@ -103,6 +103,7 @@ impl Follower<'_> {
                 confirmed = (durable, Instant::now());
             }
             let behind = flushed.0.saturating_sub(durable.0);
+            context.note_caught_up(until.is_none() && behind <= CAUGHT_UP_BYTES);
             if behind > CAUGHT_UP_BYTES {
                 context.progress(|| {
                     format!("following the WAL: at {durable}, {} behind", size::format(behind))

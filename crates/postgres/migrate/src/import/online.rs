@@ -232,6 +232,7 @@ impl<'a> Online<'a> {
         reason: &str,
     ) -> anyhow::Result<()> {
         follower.target.check_not_fenced()?;
+        self.context.note_caught_up(false);
         self.context.say(&format!("{reason}; copying again"));
         let settings = self.inspect(server)?.settings;
         *follower = self.copy(server, &settings)?;
@@ -268,6 +269,7 @@ impl<'a> Online<'a> {
             loop {
                 match self.stream(&mut follower, &mut server, None) {
                     Err(error) if error.is::<SourceError>() => {
+                        self.context.note_caught_up(false);
                         follower.target.commit()?;
                         self.context.say(&format!(
                             "lost the source at {}: {error:#}",

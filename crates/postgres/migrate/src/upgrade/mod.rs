@@ -74,6 +74,17 @@ pub fn check(context: &Context, name: &str, to: Version) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Refuses a version that is not later.
+#[doc(hidden)]
+pub fn check_versions(name: &str, from: Version, to: Version) -> anyhow::Result<()> {
+    ensure!(from != to, "volume {name} already runs PostgreSQL {to}");
+    ensure!(
+        from < to,
+        "volume {name} runs PostgreSQL {from} and cannot go back to {to}; to undo an upgrade, use `sixfold volume rewind {name} --undo`"
+    );
+    Ok(())
+}
+
 /// Upgrades volume `name` to a later major version.
 ///
 /// # Errors
@@ -132,11 +143,7 @@ impl<'a> Upgrade<'a> {
             "volume {name} is not in use; upgrade {} instead",
             NameSuffix::split(name).0
         );
-        ensure!(from != to, "volume {name} already runs PostgreSQL {to}");
-        ensure!(
-            from < to,
-            "volume {name} runs PostgreSQL {from} and cannot go back to {to}; to undo an upgrade, use `sixfold volume rewind {name} --undo`"
-        );
+        check_versions(name, from, to)?;
         let cluster = |version, directory| {
             let programs = Programs::find(context, workspace, version)?;
             anyhow::Ok(Cluster { programs, pgdata: workspace.path.join(directory) })

@@ -8,8 +8,8 @@ use backup::Location;
 use clap::{Args, Subcommand};
 use input::duration;
 
-use crate::cli::ListArgs;
 use crate::cli::backup::{BackupArgs, SourceArgs, own_retention};
+use crate::cli::{ClusterName, ClusterOption, ListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -52,10 +52,10 @@ pub(crate) struct EnableArgs {
 #[command(after_help = "Examples:
   sixfold backup status
   sixfold backup status --from s3://backups/prod --json    needs no cluster")]
+#[command(mut_arg("cluster_name", |name| name.help("Only the cluster or the volumes with this name or id")))]
 pub(crate) struct StatusArgs {
-    /// Only the volumes with this name or id.
-    #[arg(long)]
-    pub volume: Option<String>,
+    #[command(flatten)]
+    pub volume: ClusterName,
     #[command(flatten)]
     pub source: SourceArgs,
 }
@@ -63,18 +63,17 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold backup verify
-  sixfold backup verify --from s3://backups/prod --volume orders --control 10.0.0.1:7300
+  sixfold backup verify orders --from s3://backups/prod --control 10.0.0.1:7300
   sixfold backup verify --all --every 1d --control 10.0.0.1:7300    as a service
 
 Starts PostgreSQL on this host and runs amcheck on every table and B-tree; for a MySQL volume, MariaDB and CHECK TABLE.
 The scratch volume takes as much space as the original until the drill ends. `sixfold backup status` and the nodes'
 metrics show the last result.")]
 pub(crate) struct VerifyArgs {
-    /// Name or id of the volume that was backed up.
-    #[arg(long, default_value = "main")]
-    pub volume: String,
+    #[command(flatten)]
+    pub volume: ClusterName,
     /// Every volume of the cluster, one after the other.
-    #[arg(long, conflicts_with_all = ["volume", "from"])]
+    #[arg(long, conflicts_with_all = ["cluster_name", "volume", "from"])]
     pub all: bool,
     /// Keep running, and repeat each drill when its last result is this old, such as 1d.
     #[arg(long, value_name = "DURATION", value_parser = period)]
@@ -95,32 +94,30 @@ pub(crate) struct VerifyArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold backup restart
-  sixfold backup restart --volume orders
+  sixfold backup restart orders
 
 Keeps whatever the location has now, and returns when the archiver has started there. If the location is only
 unmounted, mount it instead: the backup then goes on by itself, without a gap.")]
 pub(crate) struct RestartArgs {
-    /// Name of the volume.
-    #[arg(long, default_value = "main")]
-    pub volume: String,
+    #[command(flatten)]
+    pub volume: ClusterName,
     #[command(flatten)]
     pub to: ListArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  sixfold backup retention --volume orders
-  sixfold backup retention --volume orders 30d
-  sixfold backup retention --volume orders default
+  sixfold backup retention --cluster orders
+  sixfold backup retention --cluster orders 30d
+  sixfold backup retention --cluster orders default
 
 The retention stays with the name through rewinds and upgrades. A shorter one drops the older moments at once.")]
 pub(crate) struct RetentionArgs {
     /// The new retention, such as 30d, or `default` for the installation's.
     #[arg(value_name = "DURATION", value_parser = own_retention)]
     pub retention: Option<Retention>,
-    /// Name of the cluster or volume.
-    #[arg(long, default_value = "main")]
-    pub volume: String,
+    #[command(flatten)]
+    pub volume: ClusterOption,
     #[command(flatten)]
     pub to: ListArgs,
 }

@@ -13,7 +13,7 @@ use crate::output::print_result;
 pub(super) fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let location = args.source.location()?;
     let control = args.source.cluster.control_address().ok().map(|address| Client::new(&address));
-    let report = status(control.as_ref(), &location, args.volume.as_deref());
+    let report = status(control.as_ref(), &location, args.volume.given());
     print_result(&if args.source.json {
         serde_json::to_string_pretty(&report)?
     } else {

@@ -13,7 +13,7 @@ use crate::output::print_either;
 pub(super) fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     let scratch = (!args.storage_only).then(|| scratch_options(args)).transpose()?;
     let control = Client::new(&args.source.cluster.control_address()?);
-    let volume = (!args.all).then(|| args.volume.clone());
+    let volume = (!args.all).then(|| args.volume.to_string());
     let verifier = Verifier::new(control, &args.source.location()?, volume, scratch, &Terminal)?;
     let volumes = verifier.volumes()?;
     signals::install()?;

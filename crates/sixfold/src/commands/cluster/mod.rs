@@ -4,8 +4,9 @@ pub(crate) mod args;
 mod print;
 mod settings;
 
-use admin::Terminal;
 use admin::clusters::{self, InstanceChange, free_names};
+use admin::request::Request;
+use admin::{FrontEnd, Terminal};
 use args::{ClusterCommand, EndpointArgs, InstanceArgs, Target};
 use registry::sizes::{Size, class_of};
 use registry::{Client, ClusterChange, ClusterStatus, EndpointTarget, InstanceSpec};
@@ -43,7 +44,9 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::Start(target) => change(&target, ClusterChange::Start, None),
         ClusterCommand::Delete { target, delete_backup: true, .. } => delete_with_backup(&target),
         ClusterCommand::Delete { target, keep_volume, .. } => {
-            change(&target, ClusterChange::Delete { keep_volume }, None)?;
+            let control = connect(&target.of.list)?;
+            let left = clusters::delete(&control, &target.of.name, keep_volume, &Terminal)?;
+            finish(&control, &target, left, None)?;
             if !keep_volume {
                 say_backup_stays(&connect(&target.of.list)?, &target.of.list, &target.of.name);
             }
@@ -54,12 +57,9 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 Some(name) => name,
                 None => free_names(&connect(&target.of.list)?, &target.of.name, 1)?.concat(),
             };
-            let cluster = connect(&target.of.list)?.cluster(&target.of.name)?.cluster;
+            let control = connect(&target.of.list)?;
+            let cluster = control.cluster(&target.of.name)?.cluster;
             let parameters = clusters::checked_parameters(&cluster, &set, &Terminal)?;
-            let own = cluster.instances.iter().map(|instance| &instance.parameters);
-            for given in own.chain([&cluster.parameters, &parameters]) {
-                clusters::check_instances(&cluster.engine, given, cluster.instances.len() + 1)?;
-            }
             let others = cluster.instances;
             let class = class
                 .as_deref()
@@ -70,7 +70,10 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 parameters,
                 ..clusters::instance_spec(name.clone(), class)?
             };
-            change(&target, ClusterChange::AddInstance(spec), Some(&name))
+            let request = Request { new_instances: vec![spec], ..Request::default() };
+            let (status, _) =
+                request.modify_latest(&FrontEnd::command(&control), &target.of.name, &Terminal)?;
+            finish(&control, &target, Some(status), Some(&name))
         }
         ClusterCommand::ModifyInstance { instance: InstanceArgs { target, part }, set, unset } => {
             let (control, names) = (connect(&target.of.list)?, (&*target.of.name, &*part));
@@ -118,21 +121,26 @@ fn say_backup_stays(control: &Client, args: &ListArgs, name: &str) {
 fn change(target: &Target, change: ClusterChange, instance: Option<&str>) -> anyhow::Result<()> {
     let (control, name) = (connect(&target.of.list)?, &target.of.name);
     let status = control.change_cluster(name, vec![change])?;
-    match wait(&control, target, status, instance)? {
-        Some(status) => print::cluster(&control, &status, None, target.of.list.json),
+    finish(&control, target, Some(status), instance)
+}
+
+/// Waits for a request's effect, unless told not to, and prints the cluster. That is `None` once it is gone.
+fn finish(
+    control: &Client,
+    target: &Target,
+    status: Option<ClusterStatus>,
+    only: Option<&str>,
+) -> anyhow::Result<()> {
+    let name = &target.of.name;
+    let status = match status {
+        Some(status) if !target.no_wait => clusters::wait(control, status, only, &Terminal)?,
+        status => status,
+    };
+    match status {
+        Some(status) => print::cluster(control, &status, None, target.of.list.json),
         None if target.of.list.json => {
             print_result(&format!("{:#}", serde_json::json!({ "deleted": name })))
         }
         None => print_result(&format!("deleted cluster {name}")),
     }
-}
-
-/// Waits for a request's effect, unless told not to. `None` if the cluster is gone.
-fn wait(
-    control: &Client,
-    target: &Target,
-    status: ClusterStatus,
-    only: Option<&str>,
-) -> anyhow::Result<Option<ClusterStatus>> {
-    if target.no_wait { Ok(Some(status)) } else { clusters::wait(control, status, only, &Terminal) }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::clusters::{Reasons, describe};
+use admin::operation::{Record, Records};
 use registry::annotations::LAST_MOVE;
 use registry::sizes::{class_of, shortfall};
 use registry::{
@@ -49,8 +50,11 @@ pub(super) fn cluster(
     let reasons = Reasons::of(control, status);
     let activation = status.cluster.volume.and_then(|id| admin::volumes::activation(control, id));
     let retention = admin::backups::retention(control, &status.cluster.name).ok();
+    let operations = Records::read(control).map(|all| all.of_cluster(status)).unwrap_or_default();
+    let operations: Vec<_> = operations.iter().map(Record::summary).collect();
     if as_json {
         let mut json = describe(status);
+        json["operations"] = json!(operations);
         json["backup_retention_seconds"] = retention.map(|of| of.seconds).into();
         json["activation"] = json!(activation);
         json["waiting_for"] = reasons.get(None).into();
@@ -102,10 +106,13 @@ pub(super) fn cluster(
             .map(|warning| format!("\nwarning: {warning}")),
     );
     for instance in &cluster.instances {
-        let note = instance.annotations.get(LAST_MOVE);
+        let note = LAST_MOVE.text(&instance.annotations);
         // Only a row of the table begins with an instance's name.
         out.extend(note.map(|note| format!("\ninstance {} {note}", instance.name)));
     }
+    out.extend(
+        operations.iter().map(|summary| format!("\nunfinished {}: {summary}", summary.noun)),
+    );
     let inactive = activation.and_then(|known| admin::volumes::notice(&known, &cluster.name));
     out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.lines(status, "\n"));

@@ -12,7 +12,7 @@ use args::ExportArgs;
 
 /// Exports a volume.
 pub(crate) fn run(args: &ExportArgs) -> anyhow::Result<()> {
-    let (context, name) = (args.migration.context(&args.of.cluster, None)?, &args.of.volume);
+    let (context, name) = (args.migration.context(&args.of.cluster, None)?, &*args.of.volume);
     let Exported { directory, engine, lsn, bytes, note, .. } =
         export(&context, name, &args.to, &Terminal)?;
     let (server, version) = (engine.profile().server, &engine.version);

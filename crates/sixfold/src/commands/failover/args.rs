@@ -8,7 +8,7 @@ use crate::cli::VolumeArgs;
 #[command(after_help = "Examples:
   sixfold failover                        promote the best replica of the development cluster
   sixfold failover --target replica-2
-  sixfold failover --control 10.0.0.1:7300 --volume orders
+  sixfold failover orders --control 10.0.0.1:7300
 
 New transactions become read-only and running ones get two seconds to finish. Then sessions are closed and
 the replica is promoted. No acknowledged commit is lost, and the old writer restarts as a replica.

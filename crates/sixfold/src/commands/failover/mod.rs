@@ -12,7 +12,7 @@ use args::FailoverArgs;
 /// Does what was asked.
 pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let client = Client::new(&args.of.cluster.control_address()?);
-    let name = &args.of.volume;
+    let name = &*args.of.volume;
     let volume = admin::volumes::find_selected(&client, name)?;
     let done = switch_over_with(&client, &volume, args.target.clone(), args.force, &Terminal)?;
     if args.of.json {

@@ -54,7 +54,7 @@ pub(crate) struct CreateArgs {
     /// Name of the global database [default: the volume's].
     pub name: Option<String>,
     /// The volume that becomes its primary.
-    #[arg(long, default_value = "main")]
+    #[arg(long, visible_alias = "cluster", default_value = "main")]
     pub volume: String,
     /// A name for this cluster's region.
     #[arg(long, value_parser = region)]

@@ -5,7 +5,6 @@ pub(crate) mod args;
 use admin::Terminal;
 use admin::migration::{
     Comparison, Context, Destination, Imported, Outcome, Proof, Step, check_source,
-    import_comparing,
 };
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
@@ -35,22 +34,27 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         (_, true) => Comparison::Again,
         _ => Comparison::Following,
     };
-    let (value, text) =
-        match import_comparing(&context, source, destination, (step, comparison), &Terminal)? {
-            Outcome::Imported(imported) => return serve(args, &context, &imported),
-            Outcome::Checked(bytes) => (
-                json!({ "checked": { "name": name, "bytes": bytes } }),
-                format!("the source ({}) can be imported into volume {name}", size::format(bytes)),
-            ),
-            Outcome::Cancelled => (
-                json!({ "cancelled": { "name": name } }),
-                format!("cancelled the import into volume {name}"),
-            ),
-            Outcome::TakenOver => (
-                json!({ "taken_over": { "name": name } }),
-                format!("another command has taken over the import into volume {name}"),
-            ),
-        };
+    let (value, text) = match admin::operation::import(
+        context.clone(),
+        source,
+        destination,
+        (step, comparison),
+        &Terminal,
+    )? {
+        Outcome::Imported(imported) => return serve(args, &context, &imported),
+        Outcome::Checked(bytes) => (
+            json!({ "checked": { "name": name, "bytes": bytes } }),
+            format!("the source ({}) can be imported into volume {name}", size::format(bytes)),
+        ),
+        Outcome::Cancelled => (
+            json!({ "cancelled": { "name": name } }),
+            format!("cancelled the import into volume {name}"),
+        ),
+        Outcome::TakenOver => (
+            json!({ "taken_over": { "name": name } }),
+            format!("another command has taken over the import into volume {name}"),
+        ),
+    };
     print_either(args.to.json, &value, || text)
 }
 

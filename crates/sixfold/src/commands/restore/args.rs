@@ -21,7 +21,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub name: String,
     /// Name or id of the volume that was backed up.
-    #[arg(long, default_value = "main")]
+    #[arg(long, visible_alias = "cluster", default_value = "main")]
     pub volume: String,
     #[command(flatten)]
     pub target: TargetArgs,

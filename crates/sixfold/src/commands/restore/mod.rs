@@ -2,8 +2,9 @@
 
 pub(crate) mod args;
 
-use admin::Terminal;
-use admin::restore::{Planned, Restored};
+use admin::operation::{self, Restore, Restored};
+use admin::{FrontEnd, Terminal};
+use anyhow::Context as _;
 use backup::restore::target::check_name_is_free;
 use registry::Client;
 use serde_json::json;
@@ -19,10 +20,13 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let (location, target) = (args.source.location()?, args.target.target());
     let (source, target) =
         admin::snapshots::resolve_identifier(&control, &location, &args.volume, target)?;
-    let planned = Planned::new(Some(&control), &location, &source, &target, &Terminal)?;
+    let request = Restore::find(&control, &location, &source, &target, args.method.method())?;
     signals::install()?;
-    let Restored { volume, is_lazy, .. } =
-        planned.run(&control, &args.name, args.method.method(), &Terminal)?;
+    let (restored, outcome) =
+        operation::perform(&FrontEnd::command(&control), &args.name, &request, &Terminal);
+    outcome?;
+    let Restored { planned, volume, is_lazy } =
+        restored.context("another process has finished the restore")?;
     if !args.source.json {
         let note = admin::volumes::copy_note(&control, &volume)
             + &admin::settings::left_out_note(&control, &volume);

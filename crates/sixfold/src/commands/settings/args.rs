@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::cli::{DirArg, VolumeArgs};
+use crate::cli::{ClusterOption, DirArg, VolumeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
@@ -25,7 +25,7 @@ pub(crate) struct ShowArgs {
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     #[command(flatten)]
-    pub of: VolumeArgs,
+    pub of: VolumeArgs<ClusterOption>,
 }
 
 #[derive(Debug, Args)]

@@ -3,8 +3,8 @@
 use backup::catalog::snapshot_name;
 use clap::{Args, Subcommand};
 
-use crate::cli::VolumeArgs;
 use crate::cli::backup::SourceArgs;
+use crate::cli::{ClusterName, ClusterOption, VolumeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
@@ -26,17 +26,16 @@ pub(crate) struct NameArgs {
     #[arg(value_parser = snapshot_name)]
     pub name: String,
     #[command(flatten)]
-    pub of: VolumeArgs,
+    pub of: VolumeArgs<ClusterOption>,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold snapshot list
-  sixfold snapshot list --from s3://backups/prod --volume orders --json")]
+  sixfold snapshot list orders --from s3://backups/prod --json")]
 pub(crate) struct ListSnapshotsArgs {
-    /// Name or id of the volume.
-    #[arg(long, default_value = "main")]
-    pub volume: String,
+    #[command(flatten)]
+    pub volume: ClusterName,
     #[command(flatten)]
     pub source: SourceArgs,
 }

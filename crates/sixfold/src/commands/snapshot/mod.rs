@@ -9,7 +9,7 @@ use registry::Client;
 use serde_json::{Value, json};
 use system::signals;
 
-use crate::cli::VolumeArgs;
+use crate::cli::{ClusterOption, VolumeArgs};
 use crate::output::{print_either, row, table};
 use args::{ListSnapshotsArgs, NameArgs, SnapshotCommand};
 
@@ -35,7 +35,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
     }
 }
 
-fn open(args: &VolumeArgs) -> anyhow::Result<(Client, Store)> {
+fn open(args: &VolumeArgs<ClusterOption>) -> anyhow::Result<(Client, Store)> {
     let location = args.cluster.backup_location()?;
     Ok((Client::new(&args.cluster.control_address()?), Store::open(&location)?))
 }
@@ -54,7 +54,7 @@ fn list(args: &ListSnapshotsArgs) -> anyhow::Result<()> {
     let control = args.source.cluster.control_address().ok().map(|address| Client::new(&address));
     let all = snapshots::list(control.as_ref(), &bucket, &args.volume)?;
     if all.is_empty() && !args.source.json {
-        system::say(&format!("volume {} has no snapshots; --volume names another", args.volume));
+        system::say(&format!("volume {} has no snapshots; --volume names another", &*args.volume));
     }
     let described: Vec<Value> = all.iter().map(describe).collect();
     print_either(args.source.json, &json!({ "snapshots": described }), || {

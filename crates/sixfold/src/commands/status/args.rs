@@ -9,7 +9,7 @@ use crate::cli::groups::GroupPage;
 #[command(after_help = "Examples:
   sixfold status                                     the development cluster in ./sixfold-dev
   sixfold status --json | jq .volume
-  sixfold status --control 10.0.0.1:7300 --volume orders
+  sixfold status orders --control 10.0.0.1:7300
   sixfold status --groups 200-219                    some groups of a large volume
   sixfold status --config /etc/sixfold/control.toml
 

@@ -1,7 +1,9 @@
 //! `sixfold volume clone`.
 
-use admin::Terminal;
-use admin::volumes::{Files, clone, find};
+use admin::operation::{self, CloneVolume};
+use admin::volumes::{Files, find};
+use admin::{FrontEnd, Terminal};
+use anyhow::Context as _;
 use input::size;
 use serde_json::json;
 use system::signals;
@@ -15,7 +17,11 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     let source = find(&control, &args.source)?;
     let note = admin::engines::restore_note(&control.volume_with_engine(source.id)?.engine);
     signals::install()?;
-    let cloned = clone(&control, &source, &args.new, &Terminal)?;
+    let request = CloneVolume { source: source.id };
+    let (cloned, outcome) =
+        operation::perform(&FrontEnd::command(&control), &args.new, &request, &Terminal);
+    outcome?;
+    let cloned = cloned.context("another process has finished the clone")?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
     let note = note + &admin::volumes::copy_note(&control, volume);
     let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();

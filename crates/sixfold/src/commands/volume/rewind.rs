@@ -1,8 +1,9 @@
 //! `sixfold volume rewind`: restores an earlier point and moves the volume's name to it, or moves the name back.
 
+use admin::operation::{self, Rewind, Rewinding, Undo};
 use admin::replication::{lost_slots, slots_note};
-use admin::restore::Planned;
-use admin::{Terminal, volumes};
+use admin::{FrontEnd, Terminal, volumes};
+use anyhow::anyhow;
 use clap::Args;
 use registry::Rewound;
 use serde_json::json;
@@ -56,32 +57,31 @@ pub(super) fn run(args: &RewindArgs) -> anyhow::Result<()> {
         let note = slots_note(lost, "will be");
         print_either(args.to.json, &value, || format!("volume {name} can be rewound to {to}{note}"))
     };
-    let (Rewound { volume, previous }, planned) = if let Some(kept) = args.undo.as_deref() {
+    let front = FrontEnd::command(&control);
+    let (Rewinding { planned, rewound, .. }, waited) = if let Some(kept) = args.undo.as_deref() {
         let kept = Some(kept).filter(|kept| !kept.is_empty());
+        let returning = volumes::plan_undo(&control, &old, kept, &Terminal)?;
         if args.check {
-            let returning = volumes::plan_undo(&control, &old, kept, &Terminal)?;
             return checked(&returning.name, &lost_slots(&control, &returning, &Terminal));
         }
-        (volumes::undo_rewind(&control, &old, kept, &Terminal)?, None)
+        signals::install()?;
+        operation::perform(&front, name, &Undo { to: returning.id, replaced: old.id }, &Terminal)
     } else {
         volumes::check_rewindable(&control, &old)?;
         args.master_key.install();
         args.to.cluster.install_master_keys()?;
         let (location, target) = (args.to.cluster.backup_location()?, args.target.target());
-        let planned = Planned::new(Some(&control), &location, name, &target, &Terminal)?;
-        volumes::check_same_database(&control, &old, &planned.plan.index)?;
-        volumes::check_servable(&control, &old, &planned.plan.index.engine, &Terminal)?;
+        let request = Rewind::find(&control, &location, &old, &target, args.method.method())?;
         if args.check {
-            planned.check_space(&control)?;
+            let planned = operation::rehearse_rewind(&front, name, &request, &Terminal)?;
             return checked(&planned.plan.end.to_string(), &[]);
         }
         signals::install()?;
-        let restore = |staged: &str| {
-            Ok(planned.run(&control, staged, args.method.method(), &Terminal)?.volume)
-        };
-        (volumes::rewind(&control, &old, restore, &Terminal)?, Some(planned))
+        operation::perform(&front, name, &request, &Terminal)
     };
-    let waited = volumes::verify_replacement(&control, &volume, "rewound", &Terminal);
+    let Some(Rewound { volume, previous }) = rewound else {
+        return waited.and(Err(anyhow!("another request has replaced volume {name} meanwhile")));
+    };
     if waited.is_err() && !args.to.json {
         return waited;
     }

@@ -2,13 +2,14 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use admin::migration::{Upgrade, Upgraded, check_upgrade, upgrade};
-use admin::{Progress, Terminal};
+use admin::migration::{Upgrade, Upgraded, check_upgrade};
+use admin::{Progress, Terminal, operation};
+use anyhow::anyhow;
 use clap::Args;
 use serde_json::json;
 
 use crate::cli::ListArgs;
-use crate::cli::migration::{MigrationArgs, ProgramArgs};
+use crate::cli::migration::{MigrationArgs, ProgramArgs, front_end};
 use crate::output::print_either;
 
 #[derive(Debug, Args)]
@@ -83,7 +84,12 @@ pub(super) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
             format!("volume {name} can be upgraded to {} {}", to.profile().server, to.version)
         });
     }
-    let Upgrade { volumes, from, to, pause, writer, .. } = upgrade(&context, name, to, &warnings)?;
+    let request = operation::Upgrade::new(&context, name, to)?;
+    let front = front_end(&context.control.clone(), Ok(context));
+    let (upgraded, writer) = operation::perform(&front, name, &request, &warnings);
+    let Some(Upgrade { volumes, from, to, pause, .. }) = upgraded else {
+        return writer.and(Err(anyhow!("another request has upgraded volume {name} meanwhile")));
+    };
     let Upgraded { volume, previous, advice, kept_slots, dropped_slots, .. } = volumes;
     let value = json!({ "upgraded": {
         "name": name,

@@ -72,14 +72,11 @@ pub(crate) fn recovered(fleet: &Fleet<'_>, registration: &HostRegistration) -> V
         None => {
             let volume = fleet.state.volumes.get(&copy.volume?)?;
             let name = NameSuffix::split(&volume.name).0;
-            // The RDS API notes a rename in the record before the volumes get the name.
-            let is_renamed = |note: &String| {
-                serde_json::from_str(note)
-                    .is_ok_and(|note: serde_json::Value| note["rename"]["to"] == name)
-            };
-            let is_its = name == copy.name
-                || (copy.annotations.values().any(is_renamed)
-                    && !fleet.records.clusters.contains_key(name));
+            // A rename is noted in the record before the volumes get the name.
+            let is_renamed =
+                registry::annotations::rename_target(copy).is_some_and(|to| to == name);
+            let is_its =
+                name == copy.name || (is_renamed && !fleet.records.clusters.contains_key(name));
             (is_new && is_its).then(|| DbCluster { name: name.to_owned(), ..copy.clone() })
         }
     };

@@ -1,18 +1,18 @@
 //! Keeps other callers from changing what a Kubernetes resource decides, and from speaking for its pods (rule C120).
 
-use registry::kubernetes::{self, OWNER};
-use registry::{BACKUP_RETENTION, ClusterChange, DbCluster, Problem};
+use registry::annotations::{BACKUP_RETENTION, OWNER, WANTED_SIZE};
+use registry::{ClusterChange, DbCluster, Problem, kubernetes};
 
 use super::validate::{invalid, require};
 
 /// The operator begins each request by restating or removing the owner. This prevents mistakes; it is no access
 /// control, since only administrators may change a cluster at all.
 pub(super) fn check(cluster: &DbCluster, changes: &[ClusterChange]) -> Result<(), Problem> {
-    let is_owners = matches!(changes.first(), Some(ClusterChange::Annotate(edits)) if edits.contains_key(OWNER));
+    let is_owners = matches!(changes.first(), Some(ClusterChange::Annotate(edits)) if OWNER.is_edited_by(edits));
     let is_free = |change: &ClusterChange| match change {
-        ClusterChange::Annotate(edits) => !edits.contains_key(BACKUP_RETENTION),
+        ClusterChange::Annotate(edits) => !BACKUP_RETENTION.is_edited_by(edits),
         ClusterChange::ModifyInstance { parameters, annotations, .. } => {
-            parameters.is_none() && !annotations.contains_key(registry::sizes::WANTED)
+            parameters.is_none() && !WANTED_SIZE.is_edited_by(annotations)
         }
         ClusterChange::Reboot(_)
         | ClusterChange::PutEndpoint { .. }

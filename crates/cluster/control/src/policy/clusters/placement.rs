@@ -203,9 +203,9 @@ impl Fleet<'_> {
         let wanted = |known: &str| zone.is_none_or(|zone| zone.eq_ignore_ascii_case(known));
         let mut zones: BTreeSet<&str> =
             self.records.hosts.values().flat_map(|host| &host.zones).map(String::as_str).collect();
-        let allowed = cluster.annotations.get(ZONES);
+        let allowed = ZONES.get(&cluster.annotations);
         zones.retain(|zone| {
-            allowed.is_none_or(|allowed| allowed.split(',').any(|one| one == *zone))
+            allowed.as_ref().is_none_or(|allowed| allowed.iter().any(|one| one == zone))
         });
         if let Some(zone) = zone.filter(|_| !zones.iter().any(|known| wanted(known))) {
             let zones = Vec::from_iter(zones).join(", ");
@@ -321,7 +321,7 @@ impl Fleet<'_> {
             let new = &to.listener;
             format!("was moved from {address} on {host} to {} on {}: {why}", new.address, new.host)
         };
-        instance.annotations.insert(LAST_MOVE.to_owned(), note);
+        LAST_MOVE.set(&mut instance.annotations, Some(note));
         (instance.zone, instance.listener, instance.slot) = (to.zone, to.listener, to.slot);
         self.grant(cluster, at).ok(); // without room it keeps its size
     }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use registry::annotations::FAILED_PLACES;
+use registry::annotations::{self, Annotation};
 use registry::start_failures::{Cause, StartFailure};
 use registry::{ClusterPhase, DbCluster, DbInstance, DbState};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,9 @@ const PORTS_PER_HOST: usize = 4;
 /// Each list of failed places keeps so many, the latest.
 const KEPT_MAX: usize = 32;
 
-/// The value of [`FAILED_PLACES`].
+const FAILED_PLACES: Annotation<History> = annotations::FAILED_PLACES.typed();
+
+/// Where an instance has failed to start.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct History {
@@ -37,8 +39,7 @@ struct History {
 
 impl History {
     fn of(instance: &DbInstance) -> History {
-        let json = instance.annotations.get(FAILED_PLACES);
-        json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+        FAILED_PLACES.get(&instance.annotations).unwrap_or_default()
     }
 
     /// For how long the instance must have failed before it is moved again.
@@ -58,7 +59,7 @@ pub(super) fn relocate(fleet: &Fleet<'_>, cluster: &mut DbCluster) {
     for at in 0..cluster.instances.len() {
         let instance = &cluster.instances[at];
         if fleet.is_ready(instance) {
-            cluster.instances[at].annotations.remove(FAILED_PLACES);
+            FAILED_PLACES.set(&mut cluster.instances[at].annotations, None);
             continue;
         }
         let is_wanted = cluster.phase == ClusterPhase::Running
@@ -79,8 +80,7 @@ pub(super) fn relocate(fleet: &Fleet<'_>, cluster: &mut DbCluster) {
         {
             history.moves = history.moves.saturating_add(1);
             fleet.move_instance(cluster, at, place, &why);
-            let json = serde_json::to_string(&history).unwrap_or_default();
-            cluster.instances[at].annotations.insert(FAILED_PLACES.to_owned(), json);
+            FAILED_PLACES.set(&mut cluster.instances[at].annotations, Some(history));
         }
     }
 }

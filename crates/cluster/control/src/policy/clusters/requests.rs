@@ -1,14 +1,10 @@
 //! From a request to a cluster's next record. A request changes one record, so it applies whole or not at all (rule
 //! C60).
 
-use std::collections::BTreeMap;
-
-use registry::annotations::USER_ID;
-use registry::sizes::{Size, WANTED};
+use registry::annotations::{DELETION_PROTECTION, USER_ID, WANTED_SIZE, apply as annotate};
 use registry::{
     ClusterChange, ClusterPhase, ClusterRequest, CreateCluster, DbCluster, DbEndpoint, DbInstance,
-    DbState, EndpointTarget, InstanceSpec, Parameters, Problem, ProblemCode, READER_ENDPOINT,
-    WRITER_ENDPOINT,
+    DbState, EndpointTarget, InstanceSpec, Problem, ProblemCode, READER_ENDPOINT, WRITER_ENDPOINT,
 };
 
 use super::Fleet;
@@ -63,7 +59,7 @@ pub(crate) fn create(
         annotations: spec.annotations,
         ..DbCluster::default()
     };
-    cluster.annotations.insert(USER_ID.to_owned(), free_user_id(fleet, request));
+    USER_ID.set(&mut cluster.annotations, free_user_id(fleet, request));
     fleet.check_engine(&cluster)?;
     let member = fleet.global(&cluster).filter(|_| cluster.master.is_some());
     member.map_or(Ok(()), check_takes_master)?;
@@ -78,13 +74,12 @@ pub(crate) fn create(
 }
 
 /// From a random start, so that a deleted cluster's files do not pass to the next one.
-fn free_user_id(fleet: &Fleet<'_>, random: u64) -> String {
-    let ids =
+fn free_user_id(fleet: &Fleet<'_>, random: u64) -> Option<u64> {
+    let mut ids =
         (USER_IDS.start + random % (USER_IDS.end - USER_IDS.start)..USER_IDS.end).chain(USER_IDS);
-    let is_free = |id: &String| {
-        fleet.records.clusters.values().all(|other| other.annotations.get(USER_ID) != Some(id))
-    };
-    ids.map(|id| id.to_string()).find(is_free).unwrap_or_default()
+    ids.find(|id| {
+        fleet.records.clusters.values().all(|other| USER_ID.get(&other.annotations) != Some(*id))
+    })
 }
 
 /// The cluster of this name.
@@ -180,9 +175,10 @@ fn apply(
             add_instance(fleet, cluster, spec, request)?;
         }
         ClusterChange::ModifyInstance { name, tier, parameters, annotations } => {
-            let (at, is_resized) = (position(cluster, &name)?, annotations.contains_key(WANTED));
+            let at = position(cluster, &name)?;
+            let is_resized = WANTED_SIZE.is_edited_by(&annotations);
             let instance = &mut cluster.instances[at];
-            let is_sized = annotations.get(WANTED).is_some_and(Option::is_some);
+            let is_sized = WANTED_SIZE.set_by(&annotations).is_some();
             require(!is_sized || !instance.listener.external, || {
                 format!("{name} belongs to `sixfold dev up`, and takes no class")
             })?;
@@ -225,8 +221,7 @@ fn apply(
 }
 
 fn check_unprotected(cluster: &DbCluster) -> Result<(), Problem> {
-    let protection = cluster.annotations.get(registry::DELETION_PROTECTION);
-    require(protection.is_none_or(|value| value != "true"), || {
+    require(!DELETION_PROTECTION.is_true(&cluster.annotations), || {
         format!(
             "cluster {0} is protected; disable deletion protection first, with \
              `aws rds modify-db-cluster --endpoint-url URL --db-cluster-identifier {0} --no-deletion-protection`",
@@ -247,15 +242,6 @@ pub(crate) fn check_volume_deletion(cluster: &DbCluster, force: bool) -> Result<
         cluster.name
     );
     Err(problem(ProblemCode::InUse, message))
-}
-
-fn annotate(annotations: &mut Parameters, changes: BTreeMap<String, Option<String>>) {
-    for (key, value) in changes {
-        match value {
-            Some(value) => drop(annotations.insert(key, value)),
-            None => drop(annotations.remove(&key)),
-        }
-    }
 }
 
 fn wake(cluster: &mut DbCluster) {
@@ -334,7 +320,7 @@ fn add_instance(
     request: u64,
 ) -> Result<(), Problem> {
     check_free(fleet, cluster, &spec.name)?;
-    let size = spec.annotations.get(WANTED).and_then(|size| Size::decode(size));
+    let size = WANTED_SIZE.get(&spec.annotations);
     let Place { zone, listener, slot } =
         fleet.place_instance(cluster, spec.zone.as_deref(), size)?;
     let id = request.wrapping_add(cluster.instances.len() as u64);

@@ -1,6 +1,7 @@
 //! How much of its class an instance gets on a host (rule C110).
 
-use registry::sizes::{RESOURCES, Resources, SIZE, Size, class_of, reserved_bytes};
+use registry::annotations::SIZE;
+use registry::sizes::{RESOURCES, Resources, Size, class_of, reserved_bytes};
 use registry::{DbCluster, DbInstance, Problem, ProblemCode};
 use serde::Deserialize as _;
 
@@ -46,9 +47,7 @@ impl Fleet<'_> {
                 problem(ProblemCode::TooFewNodes, message)
             })
         });
-        let (size, annotations) = (size.transpose()?, &mut cluster.instances[at].annotations);
-        annotations.remove(SIZE);
-        annotations.extend(size.map(|size| (SIZE.to_owned(), size.encode())));
+        SIZE.set(&mut cluster.instances[at].annotations, size.transpose()?);
         Ok(())
     }
 }

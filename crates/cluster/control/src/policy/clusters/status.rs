@@ -115,9 +115,9 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
         .documents
         .get(kubernetes::NAMESPACE)
         .and_then(|document| document.value.as_str());
-    cluster
-        .annotations
-        .extend(namespace.map(|name| (kubernetes::NAMESPACE.to_owned(), name.to_owned())));
+    if let Some(namespace) = namespace {
+        registry::annotations::NAMESPACE.set(&mut cluster.annotations, Some(namespace.to_owned()));
+    }
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);
     for endpoint in &mut cluster.endpoints {

@@ -432,7 +432,7 @@ fn no_other_volume_takes_the_name_of_a_pods_daemon() {
 fn built_names(cluster: &DbCluster) -> Vec<String> {
     let domain: registry::Domain = "db.test".parse().expect("a domain");
     let home = registry::kubernetes::Home::within(cluster, Some("ns")).expect("a namespace");
-    let mut names = vec![cluster.annotations[registry::annotations::USER_ID].clone()];
+    let mut names = vec![cluster.annotations[registry::annotations::USER_ID.name].clone()];
     names.extend([
         domain.writer(&cluster.name),
         domain.reader(&cluster.name),

@@ -1,7 +1,8 @@
 //! The master user of a global database (rule C57). Its password is set in the primary's database, and reaches the other
 //! regions with the log.
 
-use registry::{DbCluster, INHERITED_MASTER, Problem, ProblemCode};
+use registry::annotations::INHERITED_MASTER;
+use registry::{DbCluster, Problem, ProblemCode};
 
 use crate::error::problem;
 use crate::policy::global;
@@ -62,7 +63,7 @@ impl Inner {
         let mut cluster = (global::master_user(known) != Some(name)).then(|| known.clone())?;
         match &mut cluster.master {
             Some(master) => name.clone_into(&mut master.name),
-            None => drop(cluster.annotations.insert(INHERITED_MASTER.to_owned(), name.to_owned())),
+            None => INHERITED_MASTER.set(&mut cluster.annotations, Some(name.to_owned())),
         }
         Some(cluster)
     }

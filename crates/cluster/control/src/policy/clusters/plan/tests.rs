@@ -187,7 +187,7 @@ impl World {
         let moved: Vec<&DbInstance> = moved.map(|(_, new)| new).collect();
         for new in &moved {
             assert!(!self.running.contains_key(&new.process), "{} was running", new.name);
-            assert!(new.annotations.contains_key(LAST_MOVE));
+            assert!(new.annotations.contains_key(LAST_MOVE.name));
             self.beats.remove(&new.process);
         }
         moved.len()
@@ -254,7 +254,7 @@ impl World {
         assert!(has_settled, "seed {seed}: {:#?}", self.records.clusters);
         (0..6).for_each(|_| assert_eq!(self.tick(), 0, "seed {seed}"));
         assert_eq!(plan(self.fleet()), BTreeMap::new(), "seed {seed}");
-        assert!(self.instances().iter().all(|it| !it.annotations.contains_key(FAILED_PLACES)));
+        assert!(self.instances().iter().all(|it| !it.annotations.contains_key(FAILED_PLACES.name)));
     }
 }
 
@@ -324,7 +324,7 @@ fn the_wait_between_other_ports_grows() {
 fn an_unexplained_failure_moves_only_to_a_host_that_has_what_this_one_lacks() {
     let mut world = World::new(1, 3);
     world.broken.insert("h0".to_owned(), Cause::Other);
-    world.create(1, "db.sixfold", Some("a"), [(LOCALE.to_owned(), "sv_SE".to_owned())].into());
+    world.create(1, "db.sixfold", Some("a"), [(LOCALE.name.to_owned(), "sv_SE".to_owned())].into());
     let report = |world: &mut World, host: &str, lacks_it: bool| {
         let (engine, clusters) = (EngineVersion::default(), &world.records.clusters);
         let (fitness, host) = (&mut world.reports.fitness, (host, std::slice::from_ref(&engine)));
@@ -339,8 +339,8 @@ fn an_unexplained_failure_moves_only_to_a_host_that_has_what_this_one_lacks() {
     assert_eq!(report(&mut world, "h2", false), 1);
     let moved = &world.instances()[0];
     assert_eq!(moved.listener.host, "h2");
-    assert!(moved.annotations[LAST_MOVE].ends_with("sv_SE of cluster c0 is not installed"));
+    assert!(moved.annotations[LAST_MOVE.name].ends_with("sv_SE of cluster c0 is not installed"));
 
-    world.create(2, "db.sixfold", None, [(LOCALE.to_owned(), "sv_SE".to_owned())].into());
+    world.create(2, "db.sixfold", None, [(LOCALE.name.to_owned(), "sv_SE".to_owned())].into());
     assert!(world.instances().iter().all(|instance| instance.listener.host == "h2"));
 }

@@ -4,17 +4,21 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use admin::Log;
+use admin::operation::{self, Join, Operation, Records};
+use admin::records::snapshots::{self, Snapshot, Status};
+use admin::records::store::Stored;
+use registry::annotations::FAILURE;
 use registry::{
     Client, ClusterChange, ClusterPhase, ClusterStatus, DbCluster, DbState, GlobalView, NameSuffix,
     ProblemCode, VolumeInfo,
 };
 use types::VolumeId;
 
-use super::names::{CLUSTER, ENDPOINT, INSTANCE, Kind, SNAPSHOT, SUBNET_GROUP};
-use super::notes::{self, Operation};
-use super::snapshots::{self, Snapshot, Status};
-use super::store::Stored;
-use super::subnets::{self, SubnetGroup};
+use crate::errors::{HOW_TO_ENABLE_BACKUP, refused};
+use crate::model::names::{CLUSTER, ENDPOINT, INSTANCE, Kind, SNAPSHOT, SUBNET_GROUP};
+use crate::model::snapshot_names;
+use crate::model::subnets::{self, SubnetGroup};
 use crate::protocol::error::require;
 use crate::{Api, Error, Params, Result, Time};
 
@@ -23,6 +27,8 @@ pub(crate) struct State<'a> {
     pub control: &'a Client,
     pub region: &'a str,
     pub clusters: Vec<ClusterStatus>,
+    /// Whichever front end has begun them.
+    pub operations: Records,
     pub volumes: Vec<VolumeInfo>,
     pub snapshots: Vec<Stored<Snapshot>>,
     pub globals: Vec<GlobalView>,
@@ -55,6 +61,7 @@ impl State<'_> {
             api,
             control,
             region: &api.config.region,
+            operations: Records::read(control)?,
             clusters: control.clusters()?,
             volumes: control.volumes_in_brief()?,
             snapshots: snapshots::all(control)?,
@@ -110,7 +117,7 @@ impl State<'_> {
 
     pub fn snapshot(&self, given: &str) -> Result<&Stored<Snapshot>> {
         let name = SNAPSHOT.name_in(self.region, given);
-        match &snapshots::matching(&self.snapshots, &name)[..] {
+        match &snapshot_names::matching(&self.snapshots, &name)[..] {
             [] => Err(SNAPSHOT.not_found(given)),
             [only] => Ok(*only),
             several => {
@@ -144,19 +151,6 @@ impl State<'_> {
         })
     }
 
-    /// Fails if a cluster or a volume has this name, or is about to get it.
-    pub fn require_free(&self, name: &str) -> Result<()> {
-        let takes_it = |status: &ClusterStatus| {
-            status.cluster.name == name
-                || matches!(Operation::of(&status.cluster), Some(Operation::Rename { to, .. }) if to == name)
-        };
-        require(!self.clusters.iter().any(takes_it), || CLUSTER.exists(name))?;
-        require(self.volume(name).is_none(), || Error {
-            message: format!("a volume named {name} already exists; see `sixfold volume list`"),
-            ..CLUSTER.exists(name)
-        })
-    }
-
     pub fn volume(&self, name: &str) -> Option<&VolumeInfo> {
         self.volumes.iter().find(|volume| volume.name == name)
     }
@@ -187,7 +181,7 @@ impl State<'_> {
 
     /// A cluster's restorable periods as last read, oldest first.
     pub fn restorable(&self, cluster: &DbCluster) -> Vec<(Time, Time)> {
-        let created = notes::created(&cluster.annotations);
+        let created = snapshots::created(cluster);
         let lineage = self.lineage(cluster);
         if lineage.iter().any(|volume| self.endangered.contains(volume)) {
             return Vec::new();
@@ -200,8 +194,7 @@ impl State<'_> {
     pub fn require_backup(&self, purpose: &str) -> Result<Duration> {
         self.retention.ok_or_else(|| {
             Error::combination(format!(
-                "{purpose} needs backup, which is off; run `sixfold backup enable LOCATION` on a host that `sixfold init` or `join` \
-                 has set up, or start `sixfold control` or `sixfold dev up` with --backup URL"
+                "{purpose} needs backup, which is off; {HOW_TO_ENABLE_BACKUP}"
             ))
         })
     }
@@ -221,14 +214,16 @@ impl State<'_> {
         // A global cluster's primary joins once an instance has created the database. Terraform adds none until the
         // cluster is available.
         let awaits_instance = |operation: &Operation| {
-            matches!(operation, Operation::Join { primary: None, .. })
+            matches!(operation, Operation::Join(Join { primary: None, .. }))
                 && cluster.instances.is_empty()
         };
         match (Operation::of(cluster).filter(|it| !awaits_instance(it)), state) {
-            (Some(Operation::Delete { .. }), _) | (_, DbState::Deleting) => "deleting",
-            _ if cluster.annotations.contains_key(notes::FAILURE) => "failed",
-            (Some(Operation::Backtrack(_)), _) => "backtracking",
-            (Some(Operation::Rename { .. }), _) => "renaming",
+            (Some(Operation::Delete(_)), _) | (_, DbState::Deleting) => "deleting",
+            _ if FAILURE.is_in(&cluster.annotations) => "failed",
+            (Some(Operation::Backtrack(_) | Operation::Rewind(_) | Operation::Undo(_)), _) => {
+                "backtracking"
+            }
+            (Some(Operation::Rename(_)), _) => "renaming",
             (Some(Operation::Upgrade(_)), _) => "upgrading",
             (Some(_), _) => "creating",
             (None, DbState::Available | DbState::Paused) if is_switching => "failing-over",
@@ -260,8 +255,8 @@ impl State<'_> {
 
     /// Fails if the cluster is being deleted or could not be created.
     pub fn require_alive(&self, status: &ClusterStatus) -> Result<()> {
-        let is_over = self.status(status) == "deleting"
-            || status.cluster.annotations.contains_key(notes::FAILURE);
+        let is_over =
+            self.status(status) == "deleting" || FAILURE.is_in(&status.cluster.annotations);
         require(!is_over, || invalid_state(&status.cluster, &format!("is {}", self.status(status))))
     }
 
@@ -274,10 +269,19 @@ impl State<'_> {
         Ok(self.control.change_cluster_at(&cluster.name, Some(cluster.version), changes)?)
     }
 
-    /// Leaves an operation for the reconciler.
-    pub fn begin(&self, cluster: &DbCluster, operation: &Operation) -> Result<ClusterStatus> {
-        let edits = notes::edit(notes::OPERATION, Some(operation.to_note()));
-        self.change(cluster, vec![ClusterChange::Annotate(edits)])
+    /// Checks an operation on a cluster, and leaves it for the reconciler.
+    pub fn submit(
+        &self,
+        cluster: &DbCluster,
+        kind: impl operation::Kind,
+    ) -> Result<Option<ClusterStatus>> {
+        operation::submit(&self.api.front, &cluster.name, Some(cluster), kind, &Log)
+            .map_err(refused)
+    }
+
+    /// Checks an operation that is to be stored with a request.
+    pub fn check(&self, name: &str, kind: impl operation::Kind) -> Result<operation::Checked> {
+        operation::check(&self.api.front, name, kind, &Log).map_err(refused)
     }
 }
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 use registry::DbCluster;
 use types::VolumeId;
 
-use super::notes;
-use super::state::State;
+use crate::state::State;
 use crate::{Error, Result, Time};
 
 /// A client's clock may be ahead by this much.
@@ -21,7 +20,7 @@ impl Periods {
     pub fn read(state: &State<'_>, cluster: &DbCluster, purpose: &str) -> Result<Periods> {
         state.require_backup(purpose)?;
         let (current, created) =
-            (state.database_volume(cluster)?.id, notes::created(&cluster.annotations));
+            (state.database_volume(cluster)?.id, admin::records::snapshots::created(cluster));
         let all = state.api.backend.periods(&state.lineage(cluster));
         let mut all =
             all.map_err(|error| Error::unavailable(format!("cannot read the backup: {error:#}")))?;

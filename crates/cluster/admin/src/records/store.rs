@@ -1,31 +1,20 @@
 //! Typed documents in the control store, changed by compare-and-set.
 
-use registry::{Client, Document, DocumentWrite, ProblemCode};
+use registry::{Client, Document, DocumentWrite, Error, Problem, ProblemCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Error, Result};
+pub type Result<T> = std::result::Result<T, Error>;
 
-/// The code of an error after which an action starts again. No client sees it.
-pub(crate) const CONFLICT: &str = "Conflict";
-
-impl From<registry::Error> for Error {
-    fn from(error: registry::Error) -> Error {
-        match error.code() {
-            Some(ProblemCode::Changed) => Error::new(CONFLICT, error),
-            Some(ProblemCode::TooFewNodes) => Error::new("InsufficientDBInstanceCapacity", error),
-            Some(ProblemCode::NotReady | ProblemCode::InUse) => {
-                Error::new("InvalidDBClusterStateFault", error)
-            }
-            Some(ProblemCode::Invalid | ProblemCode::NotFound) => Error::value(error),
-            _ => Error::unavailable(error),
-        }
-    }
+/// Whether a write was refused because the record had changed since it was read.
+#[must_use]
+pub fn is_conflict(error: &Error) -> bool {
+    error.code() == Some(ProblemCode::Changed)
 }
 
 /// A document as it was read.
 #[derive(Clone, Debug)]
-pub(crate) struct Stored<T> {
+pub struct Stored<T> {
     pub key: String,
     /// 0 if it does not exist yet.
     pub version: u64,
@@ -37,10 +26,13 @@ impl<T: Serialize + DeserializeOwned> Stored<T> {
         Stored { key, version: 0, value }
     }
 
-    fn read(Document { key, version, value }: Document) -> Result<Stored<T>> {
+    pub(crate) fn read(Document { key, version, value }: Document) -> Result<Stored<T>> {
         match serde_json::from_value(value) {
             Ok(value) => Ok(Stored { key, version, value }),
-            Err(error) => Err(Error::new("InternalFailure", format!("cannot read {key}: {error}"))),
+            Err(error) => {
+                let message = format!("cannot read {key}: {error}");
+                Err(Error::Refused(Problem { code: ProblemCode::Mismatch, message }))
+            }
         }
     }
 
@@ -58,18 +50,18 @@ impl<T: Serialize + DeserializeOwned> Stored<T> {
 
     fn write(&self, control: &Client, value: Option<serde_json::Value>) -> Result<u64> {
         let write = DocumentWrite { key: self.key.clone(), expected: Some(self.version), value };
-        Ok(control.write_documents(vec![write])?)
+        control.write_documents(vec![write])
     }
 }
 
-pub(crate) fn list<T: Serialize + DeserializeOwned>(
+pub fn list<T: Serialize + DeserializeOwned>(
     control: &Client,
     folder: &str,
 ) -> Result<Vec<Stored<T>>> {
     control.documents(folder)?.into_iter().map(Stored::read).collect()
 }
 
-pub(crate) fn get<T: Serialize + DeserializeOwned>(
+pub fn get<T: Serialize + DeserializeOwned>(
     control: &Client,
     key: &str,
 ) -> Result<Option<Stored<T>>> {
@@ -77,7 +69,7 @@ pub(crate) fn get<T: Serialize + DeserializeOwned>(
 }
 
 /// Changes a document, or its default, again and again until no other write comes between.
-pub(crate) fn update<T: Serialize + DeserializeOwned + Default>(
+pub fn update<T: Serialize + DeserializeOwned + Default>(
     control: &Client,
     key: &str,
     change: impl Fn(&mut T),
@@ -87,7 +79,7 @@ pub(crate) fn update<T: Serialize + DeserializeOwned + Default>(
             get(control, key)?.unwrap_or_else(|| Stored::new(key.into(), T::default()));
         change(&mut stored.value);
         match stored.save(control) {
-            Err(error) if error.code == CONFLICT => {}
+            Err(error) if is_conflict(&error) => {}
             outcome => return outcome,
         }
     }

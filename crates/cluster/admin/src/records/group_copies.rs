@@ -1,15 +1,15 @@
-//! What a record has from its parameter group, as opposed to `cluster modify --set` (rule A5). It reads and writes
+//! What a record has from its parameter group, as opposed to `cluster modify --set` (`rds` A5). It reads and writes
 //! nothing.
 
+use registry::annotations::{self, Annotation, Edits, GROUP, GROUP_REVISION};
 use registry::{ClusterChange, DbCluster, Parameters};
 use serde::{Deserialize, Serialize};
 
-use super::groups::{Group, key};
-use super::names::{CLUSTER_GROUP, INSTANCE_GROUP};
-use super::notes::{self, Edits};
+use super::groups::{FOR_CLUSTERS, FOR_INSTANCES, Group, key};
 
-/// The annotation [`notes::GROUP_VALUES`]. It repeats the group and the revision, because a server of 0.2.0 changes
-/// those and leaves this as it is.
+const GROUP_VALUES: Annotation<Applied> = annotations::GROUP_VALUES.typed();
+
+/// It repeats the group and the revision, because a server of 0.2.0 changes those and leaves this as it is.
 #[derive(Serialize, Deserialize)]
 struct Applied {
     group: String,
@@ -18,7 +18,7 @@ struct Applied {
 }
 
 /// A record's copy of its group.
-pub(super) struct Held<'a> {
+pub struct Held<'a> {
     pub key: String,
     pub name: &'a str,
     pub revision: u64,
@@ -30,41 +30,48 @@ pub(super) struct Held<'a> {
     pub instance: Option<&'a str>,
 }
 
-pub(super) fn held(cluster: &DbCluster) -> impl Iterator<Item = Held<'_>> {
+pub fn held(cluster: &DbCluster) -> impl Iterator<Item = Held<'_>> {
     let instances = cluster.instances.iter().map(|instance| {
         (Some(instance.name.as_str()), &instance.annotations, &instance.parameters)
     });
     let all = instances.chain([(None, &cluster.annotations, &cluster.parameters)]);
     all.filter_map(|(instance, annotations, parameters)| {
-        let name = annotations.get(notes::GROUP)?;
-        let revision = notes::get(annotations, notes::GROUP_REVISION).unwrap_or(0);
+        let name = GROUP.text(annotations)?;
+        let revision = GROUP_REVISION.get(annotations).unwrap_or(0);
         // An instance has parameters only from its group.
         let (kind, values) = if instance.is_some() {
-            (INSTANCE_GROUP, Some(parameters.clone()))
+            (FOR_INSTANCES, Some(parameters.clone()))
         } else {
-            (CLUSTER_GROUP, recorded(annotations, name, revision))
+            (FOR_CLUSTERS, recorded(annotations, name, revision))
         };
         Some(Held { key: key(kind, name), name, revision, parameters, values, instance })
     })
 }
 
 fn recorded(annotations: &Parameters, group: &str, revision: u64) -> Option<Parameters> {
-    let applied: Applied = serde_json::from_str(annotations.get(notes::GROUP_VALUES)?).ok()?;
+    let applied = GROUP_VALUES.get(annotations)?;
     (applied.group == group && applied.revision == revision).then_some(applied.values)
 }
 
 /// The annotations of a cluster that has this group.
-pub(crate) fn cluster_edits(group: &Group) -> Edits {
+pub fn cluster_edits(group: &Group) -> Edits {
     let applied =
         Applied { group: group.name.clone(), revision: group.revision, values: group.values() };
-    let json = serde_json::to_string(&applied).expect("parameters are plain values");
     let mut edits = group.edits();
-    edits.insert(notes::GROUP_VALUES.to_owned(), (!group.is_default()).then_some(json));
+    edits.extend([GROUP_VALUES.edit((!group.is_default()).then_some(applied))]);
     edits
 }
 
 /// Gives a cluster another group, or the present revision of its own. Only names that this changes are touched.
-pub(crate) fn apply(cluster: &DbCluster, group: &Group) -> [ClusterChange; 2] {
+#[must_use]
+pub fn apply(cluster: &DbCluster, group: &Group) -> [ClusterChange; 2] {
+    [
+        ClusterChange::Parameters(parameters_with(cluster, group)),
+        ClusterChange::Annotate(cluster_edits(group)),
+    ]
+}
+
+pub(crate) fn parameters_with(cluster: &DbCluster, group: &Group) -> Parameters {
     let (new, mut parameters) = (group.values(), cluster.parameters.clone());
     let copy = held(cluster).find(|copy| copy.instance.is_none());
     let is_same_group = copy.as_ref().is_some_and(|copy| copy.name == group.name);
@@ -79,12 +86,12 @@ pub(crate) fn apply(cluster: &DbCluster, group: &Group) -> [ClusterChange; 2] {
     parameters.extend(
         new.into_iter().filter(|(name, value)| !is_same_group || old.get(name) != Some(value)),
     );
-    [ClusterChange::Parameters(parameters), ClusterChange::Annotate(cluster_edits(group))]
+    parameters
 }
 
 /// The latest revision of a group that these clusters know, and its values. If none has recorded those, they are the
 /// parameters on which all agree.
-pub(super) fn recover(clusters: &[DbCluster], key: &str) -> Option<(u64, Parameters)> {
+pub fn recover(clusters: &[DbCluster], key: &str) -> Option<(u64, Parameters)> {
     let mut copies: Vec<_> =
         clusters.iter().flat_map(held).filter(|copy| copy.key == key).collect();
     let revision = copies.iter().map(|copy| copy.revision).max()?;
@@ -97,7 +104,7 @@ pub(super) fn recover(clusters: &[DbCluster], key: &str) -> Option<(u64, Paramet
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::groups::Setting;
+    use crate::records::groups::Setting;
 
     fn parameters(text: &str) -> Parameters {
         let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
@@ -122,14 +129,13 @@ mod tests {
             panic!("other changes");
         };
         cluster.parameters = all;
-        cluster.annotations.retain(|name, _| !edits.contains_key(name));
-        cluster.annotations.extend(edits.into_iter().filter_map(|(name, to)| Some((name, to?))));
+        annotations::apply(&mut cluster.annotations, edits);
         cluster
     }
 
     fn from_0_2_0(group: &Group, own: &str) -> DbCluster {
         let mut cluster = set(with(DbCluster::default(), group), own);
-        cluster.annotations.remove(notes::GROUP_VALUES);
+        GROUP_VALUES.set(&mut cluster.annotations, None);
         cluster
     }
 
@@ -162,14 +168,14 @@ mod tests {
     #[test]
     fn values_of_another_revision_are_ignored() {
         let mut cluster = with(DbCluster::default(), &group("g", 1, "a=1"));
-        cluster.annotations.insert(notes::GROUP_REVISION.to_owned(), "2".to_owned());
-        let recovered = recover(&[set(cluster, "a=2")], &key(CLUSTER_GROUP, "g"));
+        GROUP_REVISION.set(&mut cluster.annotations, Some(2));
+        let recovered = recover(&[set(cluster, "a=2")], &key(FOR_CLUSTERS, "g"));
         assert_eq!(recovered, Some((2, parameters("a=2"))));
     }
 
     #[test]
     fn a_group_is_recovered_only_from_what_came_from_it() {
-        let (shared, key) = (group("g", 2, "a=1 b=1"), key(CLUSTER_GROUP, "g"));
+        let (shared, key) = (group("g", 2, "a=1 b=1"), key(FOR_CLUSTERS, "g"));
         let main = set(with(DbCluster::default(), &shared), "own=1 a=9");
         let behind = with(DbCluster::default(), &group("g", 1, "a=0"));
         assert_eq!(recover(&[behind, main], &key), Some((2, shared.values())));

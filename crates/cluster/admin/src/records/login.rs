@@ -1,12 +1,13 @@
 //! A cluster's master user and database. A copy or a secondary has them from its source, with the data.
 
-use registry::{ClusterSpec, DbCluster, EngineVersion};
+use registry::annotations::{Edits, INHERITED_DATABASE, INHERITED_MASTER};
+use registry::{DbCluster, EngineVersion};
 use serde::{Deserialize, Serialize};
 
-use super::notes::{DATABASE, INHERITED_MASTER};
+use crate::cluster_settings::master_name;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Login {
+pub struct Login {
     /// `None` if no password was ever set through the control plane.
     master_user: Option<String>,
     pub database: Option<String>,
@@ -15,8 +16,8 @@ pub(crate) struct Login {
 impl Login {
     pub fn of(cluster: &DbCluster) -> Login {
         Login {
-            master_user: admin::clusters::master_name(cluster).map(str::to_owned),
-            database: cluster.database.as_ref().or(cluster.annotations.get(DATABASE)).cloned(),
+            master_user: master_name(cluster).map(str::to_owned),
+            database: cluster.database.clone().or(INHERITED_DATABASE.get(&cluster.annotations)),
         }
     }
 
@@ -29,10 +30,9 @@ impl Login {
         self.master_user.as_deref().unwrap_or(engine.profile().superuser)
     }
 
-    /// Notes both in the request for a copy.
-    pub fn pass_to(self, spec: &mut ClusterSpec) {
-        for (note, value) in [(INHERITED_MASTER, self.master_user), (DATABASE, self.database)] {
-            spec.annotations.extend(value.map(|value| (note.to_owned(), value)));
-        }
+    /// The annotations of a copy.
+    #[must_use]
+    pub fn edits(self) -> Edits {
+        [INHERITED_MASTER.edit(self.master_user), INHERITED_DATABASE.edit(self.database)].into()
     }
 }

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
+use backup::Time;
 use input::abbreviate;
 use registry::Client;
 use serde::{Deserialize, Serialize};
 
-use super::store::{self, Stored};
-use crate::{Result, Time};
+use super::store::{self, Result, Stored};
 
 const FOLDER: &str = "rds/events/";
 /// No cluster can have this name.
-pub(crate) const NODES: &str = "_nodes";
-pub(crate) const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
+pub const NODES: &str = "_nodes";
+pub const RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 const EVENTS_MAX: usize = 100;
-pub(crate) const MESSAGE_BYTES_MAX: usize = 300;
+pub const MESSAGE_BYTES_MAX: usize = 300;
 /// Several servers observe the same change within this time.
 const SAME_WITHIN: Duration = Duration::from_secs(5);
 
 /// What an event is about: its source type and identifier, and the cluster that it is filed under.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Source<'a> {
+pub struct Source<'a> {
     kind: &'static str,
     name: &'a str,
     cluster: &'a str,
@@ -82,7 +82,7 @@ impl<'a> Source<'a> {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Event {
+pub struct Event {
     pub time: Time,
     pub kind: String,
     pub source: String,
@@ -90,20 +90,20 @@ pub(crate) struct Event {
     pub message: String,
 }
 
-pub(crate) fn all(control: &Client) -> Result<Vec<Event>> {
+pub fn all(control: &Client) -> Result<Vec<Event>> {
     let lists: Vec<Stored<Vec<Event>>> = store::list(control, FOLDER)?;
     Ok(lists.into_iter().flat_map(|list| list.value).collect())
 }
 
 /// The events filed under a cluster, or under [`NODES`].
-pub(crate) fn of(control: &Client, cluster: &str) -> Result<Vec<Event>> {
+pub fn of(control: &Client, cluster: &str) -> Result<Vec<Event>> {
     Ok(store::get(control, &format!("{FOLDER}{cluster}"))?
         .map(|list| list.value)
         .unwrap_or_default())
 }
 
 /// Deletes the documents whose last event is older than [`RETENTION`].
-pub(crate) fn expire(control: &Client) -> Result<()> {
+pub fn expire(control: &Client) -> Result<()> {
     let limit = Time::now().minus(RETENTION);
     let lists: Vec<Stored<Vec<Event>>> = store::list(control, FOLDER)?;
     let mut old = lists.iter().filter(|list| list.value.iter().all(|event| event.time < limit));

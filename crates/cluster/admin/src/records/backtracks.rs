@@ -1,13 +1,12 @@
 //! Backtracks. One that is under way is its cluster's operation; finished ones are listed in a document.
 
-use registry::{DbCluster, text};
+use backup::Time;
+use registry::text;
 use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
-use crate::Time;
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Backtrack {
+pub struct Backtrack {
     pub id: String,
     pub requested: Time,
     pub to: Time,
@@ -22,8 +21,9 @@ pub(crate) struct Backtrack {
 }
 
 /// Finished backtracks that a cluster lists.
-pub(crate) const HISTORY_MAX: usize = 100;
+pub const HISTORY_MAX: usize = 100;
 
-pub(crate) fn key(cluster: &DbCluster) -> String {
-    format!("rds/backtracks/{}", cluster.id)
+#[must_use]
+pub fn key(cluster_id: u64) -> String {
+    format!("rds/backtracks/{cluster_id}")
 }

@@ -1,0 +1,90 @@
+//! The import as an operation. Its state is in its volume and on its source (`migrate` M4), and a cutover takes over from a
+//! following command by itself, so it needs no claim. Its record lets other front ends see it and cancel it.
+
+use anyhow::bail;
+use env::lock;
+use migrate::Context;
+
+use super::job::{Job, Stop};
+use super::record::Record;
+use super::requests::in_the_way;
+use crate::Progress;
+use crate::front_end::FrontEnd;
+use crate::migration::{Comparison, Destination, Outcome, Step, import_comparing};
+use crate::records::operations::{Entry, Import, Operation};
+use crate::records::store::is_conflict;
+use crate::volumes::has_unfinished_import;
+
+/// Runs a step of the import from the source `from`.
+pub fn import(
+    mut context: Context,
+    from: &str,
+    destination: Destination<'_>,
+    (step, comparison): (Step, Comparison),
+    progress: &dyn Progress,
+) -> anyhow::Result<Outcome> {
+    let name = destination.name;
+    migrate::import::check_name(name)?;
+    if step == Step::Check {
+        return import_comparing(&context, from, destination, (step, comparison), progress);
+    }
+    let front = FrontEnd::command(&context.control);
+    let job = Job::new(&front, record(&context, destination, step)?, None, progress);
+    {
+        let mut advance = lock(&job.live.advance);
+        *advance = super::record::Advance::default();
+        advance.steps_done =
+            usize::from(matches!(step, Step::CutOver | Step::CutOverAfterShutdown));
+    }
+    context.observe(job.live.clone());
+    job.publish()?;
+    let run =
+        |step, comparison| import_comparing(&context, from, destination, (step, comparison), &job);
+    let mut outcome = job.published(|| run(step, comparison));
+    let is_cancelled = outcome.is_err() && job.stop() == Some(Stop::Cancelled);
+    if is_cancelled {
+        *lock(&job.live.stop) = None;
+        job.live.is_committed.store(true, std::sync::atomic::Ordering::Relaxed);
+        outcome = if has_unfinished_import(job.control, name)? {
+            job.published(|| run(Step::Cancel, Comparison::default()))
+        } else {
+            Ok(Outcome::Cancelled)
+        };
+    }
+    // A record without a volume is removed by the next command or server that finds it.
+    if has_unfinished_import(job.control, name).unwrap_or(true) {
+        lock(&job.live.advance).steps_done = 0;
+        job.leave().ok();
+    } else {
+        job.record.remove_document(job.control).ok();
+    }
+    if is_cancelled && outcome.is_ok() {
+        bail!("another command has cancelled the import into volume {name}");
+    }
+    outcome
+}
+
+/// The record of an earlier command, or else a new one.
+fn record(context: &Context, destination: Destination<'_>, step: Step) -> anyhow::Result<Record> {
+    let Destination { name, replace, .. } = destination;
+    loop {
+        let all = context.ask("read the operations", |control| Record::of(control, name))?;
+        let (imports, others): (Vec<_>, Vec<_>) = all.into_iter().partition(Record::is_import);
+        let is_in_the_way = |other: &&Record| other.is_running() && !other.has_outlived_cluster;
+        if let Some(other) = others.iter().find(is_in_the_way).filter(|_| step != Step::Cancel) {
+            return Err(in_the_way(other));
+        }
+        if let Some(earlier) = imports.first() {
+            match earlier.update(&context.control, |document| document.is_cancelled = false)? {
+                Some(record) => return Ok(record),
+                None => continue,
+            }
+        }
+        let mut record =
+            Record::new(name, None, Entry::new(Operation::Import(Import { replace }), true));
+        match record.stored.save(&context.control) {
+            Err(error) if is_conflict(&error) => {}
+            saved => return Ok(saved.map(|()| record)?),
+        }
+    }
+}

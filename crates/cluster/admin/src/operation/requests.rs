@@ -1,0 +1,306 @@
+//! What front ends ask for: to begin, resume or cancel an operation.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use registry::annotations::Edits;
+use registry::{Client, ClusterChange, ClusterPhase, ClusterStatus, DbCluster};
+
+use super::claim::{Claims, EXPIRES_AFTER};
+use super::job::Job;
+use super::kind::Kind;
+use super::kinds::kind_of;
+use super::record::{Record, cluster_named};
+use super::run;
+use crate::front_end::FrontEnd;
+use crate::records::operations::Entry;
+use crate::records::store::is_conflict;
+use crate::refusal::{Field, Reason};
+use crate::volumes::has_unfinished_import;
+use crate::{Progress, wait_for};
+
+const CONFLICTS_MAX: usize = 16;
+/// Longer than a claim lasts, or than its holder takes to notice that it is to stop.
+const CLAIMED_WITHIN: Duration = EXPIRES_AFTER.saturating_mul(3);
+const CANCELLED_WITHIN: Duration = Duration::from_secs(600);
+
+/// An operation that has passed its check, to be stored together with a [`Request`](crate::request::Request).
+#[derive(Clone, Debug)]
+pub struct Checked(Entry);
+
+impl Checked {
+    pub(crate) fn edits(&self) -> Edits {
+        self.0.edits()
+    }
+}
+
+/// Refuses an operation that is wrong, or that another one is in the way of (rule O43).
+pub fn check<K: Kind>(
+    front: &FrontEnd,
+    name: &str,
+    kind: K,
+    progress: &dyn Progress,
+) -> anyhow::Result<Checked> {
+    kind.check(front, name, progress)?;
+    check_idle(front, name, &kind)?;
+    Ok(Checked(Entry::new(kind.stored(), front.is_command)))
+}
+
+/// Returns the records that a new operation takes the place of.
+fn check_idle<K: Kind>(front: &FrontEnd, name: &str, kind: &K) -> anyhow::Result<Vec<Record>> {
+    let mut others = Record::of(&front.control, name)?;
+    let is_same_kind = |other: &Record| other.summary().kind == K::NAME;
+    others
+        .retain(|other| !other.is_import() && (!other.has_outlived_cluster || is_same_kind(other)));
+    let cluster = if others.is_empty() { None } else { cluster_named(&front.control, name)? };
+    let mut replaced = Vec::new();
+    for other in others {
+        let is_abandoned =
+            front.is_command && other.stored.value.entry.origin.is_command && !other.is_running();
+        let is_replaced = cluster
+            .as_ref()
+            .is_some_and(|status| kind.replaces(front, other.operation(), &status.cluster));
+        if other.has_outlived_cluster
+            && cluster.as_ref().is_some_and(|status| Some(status.cluster.id) != other.cluster_id())
+        {
+            continue;
+        }
+        if other.failure().is_some() || is_abandoned || is_replaced && !other.has_outlived_cluster {
+            replaced.push(other);
+        } else if !other.has_outlived_cluster {
+            return Err(in_the_way(&other));
+        }
+    }
+    Ok(replaced)
+}
+
+pub(crate) fn in_the_way(record: &Record) -> anyhow::Error {
+    let summary = record.summary();
+    let (name, noun) = (&summary.name, summary.noun);
+    // The Terraform provider retries on the first words.
+    let message = format!(
+        "{name} is not currently in the available state: its {noun} is unfinished ({summary}). Wait for it, or run \
+         `sixfold operation cancel {name}`"
+    );
+    Field::Cluster.refuse(Reason::State, message)
+}
+
+/// The record of a new operation: in this cluster's, unless it makes that cluster's volume or comes after its deletion.
+fn new_record<K: Kind>(
+    front: &FrontEnd,
+    name: &str,
+    kind: K,
+    cluster: Option<&DbCluster>,
+) -> Record {
+    let takes_it = |cluster: &&DbCluster| {
+        !K::CREATES && !matches!(cluster.phase, ClusterPhase::Deleting { .. })
+    };
+    let id = cluster.filter(takes_it).map(|cluster| cluster.id);
+    Record::new(name, id, Entry::new(kind.stored(), front.is_command))
+}
+
+/// Fails with a conflict if the cluster has changed since it was read, or another request has come first.
+fn store(
+    control: &Client,
+    record: &mut Record,
+    cluster: Option<&DbCluster>,
+    replaced: &[Record],
+) -> Result<Option<ClusterStatus>, registry::Error> {
+    for other in
+        replaced.iter().filter(|other| other.cluster_id().is_none() || other.has_outlived_cluster)
+    {
+        other.remove_document(control)?;
+    }
+    let Some(cluster) = cluster.filter(|_| record.cluster_id().is_some()) else {
+        return record.stored.save(control).map(|()| None);
+    };
+    let changes = vec![ClusterChange::Annotate(record.stored.value.entry.edits())];
+    control.change_cluster_at(&cluster.name, Some(cluster.version), changes).map(Some)
+}
+
+/// Checks an operation and records it for a [`Worker`](super::Worker). `cluster` is the one of this name, as the caller
+/// has read it; its new status is returned.
+pub fn submit<K: Kind>(
+    front: &FrontEnd,
+    name: &str,
+    cluster: Option<&DbCluster>,
+    kind: K,
+    progress: &dyn Progress,
+) -> anyhow::Result<Option<ClusterStatus>> {
+    kind.check(front, name, progress)?;
+    let replaced = check_idle(front, name, &kind)?;
+    Ok(store(&front.control, &mut new_record(front, name, kind, cluster), cluster, &replaced)?)
+}
+
+/// Checks an operation, records it, and runs it in this process. What it has found is returned also if it fails.
+pub fn perform<K: Kind>(
+    front: &FrontEnd,
+    name: &str,
+    kind: &K,
+    progress: &dyn Progress,
+) -> (K::Output, anyhow::Result<()>) {
+    let mut output = K::Output::default();
+    let outcome =
+        begin(front, name, kind, progress).and_then(|job| run::attempt(kind, &job, &mut output));
+    (output, outcome)
+}
+
+fn begin<'a, K: Kind>(
+    front: &'a FrontEnd,
+    name: &str,
+    kind: &K,
+    progress: &'a dyn Progress,
+) -> anyhow::Result<Job<'a>> {
+    kind.check(front, name, progress)?;
+    let control = &front.control;
+    let mut claims = Claims::new(front);
+    for _ in 0..CONFLICTS_MAX {
+        // Before the others are looked for, so that one that comes later is a conflict.
+        let cluster = cluster_named(control, name)?.map(|status| status.cluster);
+        let replaced = check_idle(front, name, kind)?;
+        let mut record = new_record(front, name, kind.clone(), cluster.as_ref());
+        // A server begins what it finds unclaimed. One that has the claim gives it up when its operation is replaced.
+        let is_claimed = claims.hold(record.claim_key())?;
+        let stored = store(control, &mut record, cluster.as_ref(), &replaced);
+        if is_claimed && stored.is_err() {
+            claims.release(record.claim_key()).ok(); // otherwise it expires
+        }
+        match stored {
+            Err(error) if is_conflict(&error) => continue,
+            stored => stored?,
+        };
+        wait_for_claim(&mut claims, &record, progress).with_context(|| {
+            format!(
+                "the {} of {name} is recorded, but has not begun; see `sixfold operation list`",
+                K::NOUN
+            )
+        })?;
+        let mut job = Job::new(front, record, Some(claims), progress);
+        job.is_own = true;
+        return Ok(job);
+    }
+    bail!("{name} keeps changing; try again")
+}
+
+fn wait_for_claim(
+    claims: &mut Claims,
+    record: &Record,
+    progress: &dyn Progress,
+) -> anyhow::Result<()> {
+    let key = record.claim_key();
+    wait_for(CLAIMED_WITHIN, progress, || {
+        ensure!(!progress.is_cancelled(), "interrupted");
+        if claims.hold(key)? {
+            return Ok(None);
+        }
+        let holder = claims.holder(key).unwrap_or_default();
+        Ok(Some(format!(
+            "{holder} has claimed {}; that expires {} s after it has ended",
+            record.name,
+            EXPIRES_AFTER.as_secs()
+        )))
+    })
+}
+
+/// The one that a user means: an import only if there is no other.
+fn find(control: &Client, name: &str) -> anyhow::Result<Record> {
+    let all = Record::of(control, name)?.into_iter();
+    all.min_by_key(|record| (record.is_import(), record.has_outlived_cluster)).ok_or_else(|| {
+        let message = format!(
+            "{} has no unfinished operation; see `sixfold operation list`",
+            input::abbreviate(name, 80)
+        );
+        Field::Cluster.refuse(Reason::State, message)
+    })
+}
+
+/// Runs the remaining steps of an operation that no other process runs. Returns it as it was found.
+pub fn resume(front: &FrontEnd, name: &str, progress: &dyn Progress) -> anyhow::Result<Record> {
+    let found = find(&front.control, name)?;
+    let summary = found.summary();
+    let noun = summary.noun;
+    if let Some((cause, _)) = found.failure() {
+        bail!("the {noun} of {name} has failed; request it again: {cause}");
+    }
+    if let Some(runner) = &summary.runner {
+        bail!("{runner} is running the {noun} of {name}: {summary}");
+    }
+    let kind = kind_of(found.operation())
+        .context("an import needs its source; run its `sixfold import` again")?;
+    ensure!(
+        kind.is_runnable_by(front),
+        "only an API server can resume the {noun} of {name}; start one with `sixfold api`"
+    );
+    let mut claims = Claims::new(front);
+    wait_for_claim(&mut claims, &found, progress)?;
+    let Some(record) = found.reload(&front.control)? else {
+        claims.release(found.claim_key())?;
+        bail!("another process has ended the {noun} of {name} meanwhile");
+    };
+    progress.say(&format!(
+        "resuming the {noun} of {name} at step {} of {}",
+        summary.step, summary.steps
+    ));
+    kind.attempt(&Job::new(front, record, Some(claims), progress))?;
+    Ok(found)
+}
+
+/// Asks whoever runs the operation of `name`, now or later, to stop and to remove what it has made (rule O44). One that
+/// has failed is only taken off the list. Returns it as it was found.
+pub fn request_cancellation(control: &Client, name: &str) -> anyhow::Result<Record> {
+    let found = find(control, name)?;
+    let summary = found.summary();
+    let refuse = |message| Err(Field::Cluster.refuse(Reason::State, message));
+    let is_idle_import = found.is_import() && !found.is_running();
+    if found.failure().is_some() || is_idle_import && !has_unfinished_import(control, name)? {
+        found.remove_document(control)?;
+        return Ok(found);
+    }
+    if is_idle_import {
+        return refuse(format!(
+            "the import into {name} may have a replication slot on its source; run its `sixfold import` with --cancel"
+        ));
+    }
+    if is_committed(control, &found)? {
+        return refuse(format!(
+            "the {} of {name} can no longer be cancelled: {summary}",
+            summary.noun
+        ));
+    }
+    found.update(control, |document| document.is_cancelled = true)?;
+    Ok(found)
+}
+
+fn is_committed(control: &Client, record: &Record) -> anyhow::Result<bool> {
+    let steps_done = record.stored.value.advance.steps_done;
+    let Some(kind) = kind_of(record.operation()) else { return Ok(steps_done > 0) };
+    kind.is_irreversible(control, &record.name, steps_done)
+}
+
+/// [`request_cancellation`], and waits for the effect. If no process runs the operation, this one cleans up.
+pub fn cancel(front: &FrontEnd, name: &str, progress: &dyn Progress) -> anyhow::Result<Record> {
+    let control = &front.control;
+    let found = request_cancellation(control, name)?;
+    let noun = found.summary().noun;
+    let too_late = || format!("the {noun} of {name} had gone too far to be cancelled");
+    let mut claims = Claims::new(front);
+    wait_for(CANCELLED_WITHIN, progress, || {
+        ensure!(!progress.is_cancelled(), "interrupted");
+        let Some(now) = found.reload(control)? else { return Ok(None) };
+        ensure!(!is_committed(control, &now)?, too_late());
+        let Some(kind) = kind_of(now.operation()) else {
+            ensure!(
+                now.is_running(),
+                "the import into {name} has stopped; run its `sixfold import` with --cancel"
+            );
+            return Ok(Some(format!("the import into {name} is stopping")));
+        };
+        if claims.hold(now.claim_key())? {
+            let claim = claims.split_off(now.claim_key());
+            kind.attempt(&Job::new(front, now.clone(), Some(claim), progress)).ok(); // it fails by being cancelled
+        }
+        Ok(Some(format!("the {noun} of {name} is stopping")))
+    })?;
+    ensure!(found.failure().is_some() || !is_committed(control, &found)?, too_late());
+    Ok(found)
+}

@@ -1,0 +1,266 @@
+//! One attempt at an operation: runs its remaining steps, and ends it or leaves it for the next attempt.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, bail, ensure};
+use backup::Time;
+use backup::catalog::UnknownVolume;
+use env::lock;
+use input::abbreviate;
+use migrate::Observer as _;
+use registry::ClusterChange;
+use registry::annotations::FAILURE;
+use rustix::process::{Signal, getpid, kill_process};
+
+use super::job::{Job, Pending, Stop, TEXT_BYTES_MAX};
+use super::kind::{Kind, Retry, Step};
+use crate::records::events::Source;
+use crate::records::operations::Entry;
+use crate::records::store::is_conflict;
+use crate::{Progress as _, wait_for};
+
+const FAILURES_MAX: u32 = 3;
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// How long the control plane may be away between two steps, and at the end.
+const RECORDED_WITHIN: Duration = Duration::from_secs(180);
+const ENDED_WITHIN: Duration = Duration::from_secs(10);
+/// For tests: the process is killed after the work of the step with this number, before that is recorded. 0 is before the first.
+const KILL_VARIABLE: &str = "SIXFOLD_KILL_AFTER_STEP";
+
+/// Whether something failed only because the control plane was away or a record had changed.
+#[must_use]
+pub fn is_passing(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<registry::Error>());
+    causes.any(|cause| cause.is_temporary() || is_conflict(cause))
+}
+
+#[derive(Clone, Copy)]
+enum Ending<'a> {
+    Completed,
+    Cancelled,
+    Failed(&'a str),
+}
+
+/// Succeeds only if the operation has.
+pub(super) fn attempt<K: Kind>(
+    kind: &K,
+    job: &Job<'_>,
+    output: &mut K::Output,
+) -> anyhow::Result<()> {
+    let outcome = job.published(|| run_steps(kind, job, output));
+    let late_failure = lock(&job.live.advance).late_failure.clone();
+    let error = match (outcome, late_failure) {
+        (Ok(()), None) => {
+            if let Err(error) = end(kind, job, Ending::Completed) {
+                job.progress.say(&format!(
+                    "warning: the {} is done, but is still listed: {error:#}",
+                    K::NOUN
+                ));
+            }
+            return Ok(());
+        }
+        (Ok(()), Some(failure)) => {
+            return give_up(kind, job, Ending::Failed(&failure), anyhow!(failure.clone()));
+        }
+        (Err(error), _) => error,
+    };
+    let (name, what) = (job.name(), K::NOUN);
+    let is_interrupted = job.progress.is_cancelled();
+    match job.stop() {
+        Some(Stop::Displaced) => bail!(
+            "another process has taken over the {what} of {name}; see `sixfold operation list`"
+        ),
+        Some(Stop::Withdrawn) => {
+            job.release().ok(); // otherwise it expires
+            bail!("another request has taken the place of the {what} of {name}")
+        }
+        Some(Stop::Cancelled) if !is_interrupted && is_reversible(kind, job) => {
+            cancel(kind, job, output, anyhow!("the {what} of {name} was cancelled"))
+        }
+        _ if is_interrupted && job.is_own && is_reversible(kind, job) => {
+            cancel(kind, job, output, error)
+        }
+        _ if !is_interrupted && is_final::<K>(job, &error) => {
+            give_up(kind, job, Ending::Failed(&cause(&error)), error)
+        }
+        _ => {
+            job.leave().ok(); // otherwise the claim expires
+            Err(still_recorded::<K>(job, error))
+        }
+    }
+}
+
+fn run_steps<K: Kind>(kind: &K, job: &Job<'_>, output: &mut K::Output) -> anyhow::Result<()> {
+    record_steps(job, 0)?;
+    kill_point(0);
+    while let Some(step) = K::STEPS.get(job.steps_done()) {
+        let number = job.steps_done() + 1;
+        let mut outcome = run_step(kind, step, job, output);
+        if outcome.is_ok() {
+            kill_point(number);
+            if number == K::STEPS.len() {
+                break;
+            }
+            ensure!(!job.progress.is_cancelled(), "interrupted");
+            outcome = record_steps(job, 1);
+        }
+        if job.stop() == Some(Stop::Cancelled)
+            && kind.is_committed(job.control, job.name(), job.steps_done())?
+        {
+            job.live.is_committed.store(true, Relaxed);
+            lock(&job.live.stop).take_if(|stop| *stop == Stop::Cancelled);
+        } else {
+            outcome?;
+        }
+    }
+    Ok(())
+}
+
+/// Repeats it while it waits.
+fn run_step<K: Kind>(
+    kind: &K,
+    step: &Step<K>,
+    job: &Job<'_>,
+    output: &mut K::Output,
+) -> anyhow::Result<()> {
+    let mut reported = Instant::now();
+    let outcome = loop {
+        if job.is_cancelled() {
+            break Err(anyhow!("interrupted"));
+        }
+        match (step.run)(kind, job, output) {
+            Err(error) if error.is::<Pending>() => {
+                job.live.is_waiting.store(true, Relaxed);
+                job.live.on_line(&error.to_string());
+                if job.front.is_command && reported.elapsed() >= REPORT_EVERY {
+                    job.say(&error.to_string());
+                    reported = Instant::now();
+                }
+                std::thread::sleep(POLL_EVERY);
+            }
+            outcome => break outcome,
+        }
+    };
+    job.live.is_waiting.store(false, Relaxed);
+    outcome
+}
+
+fn record_steps(job: &Job<'_>, added: usize) -> anyhow::Result<()> {
+    wait_for(RECORDED_WITHIN, job.progress, || {
+        job.publish_steps(added).map_err(|error| {
+            if job.progress.is_cancelled() { anyhow!("interrupted") } else { error.into() }
+        })?;
+        Ok(None)
+    })
+}
+
+fn kill_point(steps_done: usize) {
+    if std::env::var(KILL_VARIABLE).is_ok_and(|number| number == steps_done.to_string()) {
+        kill_process(getpid(), Signal::KILL).ok();
+    }
+}
+
+fn is_reversible<K: Kind>(kind: &K, job: &Job<'_>) -> bool {
+    kind.is_committed(job.control, job.name(), job.steps_done())
+        .is_ok_and(|is_committed| !is_committed)
+}
+
+/// Counts a step's failure, and says whether the operation ends with it.
+fn is_final<K: Kind>(job: &Job<'_>, error: &anyhow::Error) -> bool {
+    let mut advance = lock(&job.live.advance);
+    advance.problem = Some(cause(error));
+    let is_passing = is_passing(error);
+    advance.failures += u32::from(!is_passing);
+    match K::STEPS.get(advance.steps_done).map_or(Retry::Never, |step| step.retry) {
+        Retry::Always => false,
+        _ if job.is_own => true,
+        Retry::Never => !is_passing,
+        Retry::Limited => !is_passing && advance.failures >= FAILURES_MAX,
+    }
+}
+
+/// As it is stored. Whoever reads it may not be allowed to know of other volumes (`operator` K3).
+fn cause(error: &anyhow::Error) -> String {
+    let unknown = error.downcast_ref().map(UnknownVolume::without_choices);
+    abbreviate(&unknown.unwrap_or_else(|| format!("{error:#}")), TEXT_BYTES_MAX).into_owned()
+}
+
+fn cancel<K: Kind>(
+    kind: &K,
+    job: &Job<'_>,
+    output: &K::Output,
+    error: anyhow::Error,
+) -> anyhow::Result<()> {
+    if let Err(error) = kind.clean_up(job, output) {
+        job.warn(&format!(
+            "the {} has left a volume; see `sixfold volume list`: {error:#}",
+            K::NOUN
+        ));
+    }
+    give_up(kind, job, Ending::Cancelled, error)
+}
+
+fn give_up<K: Kind>(
+    kind: &K,
+    job: &Job<'_>,
+    ending: Ending<'_>,
+    error: anyhow::Error,
+) -> anyhow::Result<()> {
+    Err(if end(kind, job, ending).is_ok() { error } else { still_recorded::<K>(job, error) })
+}
+
+fn still_recorded<K: Kind>(job: &Job<'_>, error: anyhow::Error) -> anyhow::Error {
+    if !job.front.is_command {
+        return error;
+    }
+    let (name, what) = (job.name(), K::NOUN);
+    anyhow!(
+        "{error:#}\nThe {what} of {name} is unfinished. An API server will resume it, or run `sixfold operation resume {name}`."
+    )
+}
+
+/// Removes the operation's record, and says in an event how it has ended.
+fn end<K: Kind>(kind: &K, job: &Job<'_>, ending: Ending<'_>) -> anyhow::Result<()> {
+    let (category, message) = match ending {
+        Ending::Completed => ("notification", format!("{} completed", K::TITLE)),
+        Ending::Cancelled => ("notification", format!("{} cancelled", K::TITLE)),
+        Ending::Failed(why) => ("failure", format!("{} failed: {why}", K::TITLE)),
+    };
+    let has_succeeded = matches!(ending, Ending::Completed);
+    wait_for(ENDED_WITHIN, job.progress, || {
+        let Some(status) = job.cluster()?.filter(|status| job.record.is_in(&status.cluster)) else {
+            return Ok(None);
+        };
+        let mut edits = Entry::removal();
+        if K::CREATES && !has_succeeded {
+            edits.extend([FAILURE.edit(Some(message.clone()))]);
+        }
+        let changes =
+            [vec![ClusterChange::Annotate(edits)], kind.finish(job, has_succeeded)?].concat();
+        let cluster = status.cluster;
+        match job.control.change_cluster_at(&cluster.name, Some(cluster.version), changes) {
+            Err(error) if is_conflict(&error) => return Ok(Some(error.to_string())),
+            changed => changed?,
+        };
+        Source::cluster(&cluster.name).record(job.control, category, &message);
+        Ok(None)
+    })?;
+    wait_for(ENDED_WITHIN, job.progress, || {
+        match ending {
+            Ending::Failed(why) if job.record.cluster_id().is_none() && !job.front.is_command => {
+                job.record.update(job.control, |document| {
+                    document.advance.problem = Some(why.to_owned());
+                    document.has_failed = true;
+                    document.runner = None;
+                    document.renewed = Time::now();
+                })?;
+            }
+            _ => job.record.remove_document(job.control)?,
+        }
+        Ok(None)
+    })?;
+    job.release().ok(); // otherwise it expires
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Parameter groups, for clusters and for instances. A record has a copy of its group's parameters (`rds` A5).
+
+use std::collections::BTreeMap;
+
+use registry::annotations::{DEFERRED, Edits, GROUP, GROUP_REVISION, Tags};
+use registry::{Client, ClusterChange, EngineVersion, Parameters};
+use serde::{Deserialize, Serialize};
+
+use super::store;
+
+pub const FOLDER: &str = "rds/groups/";
+/// The two kinds, as in keys and ARNs.
+pub const FOR_CLUSTERS: &str = "cluster-pg";
+pub const FOR_INSTANCES: &str = "pg";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Group {
+    pub name: String,
+    pub engine: EngineVersion,
+    /// As it was given; missing in a record of 0.2.0.
+    #[serde(default)]
+    pub family: Option<String>,
+    pub description: String,
+    /// Counts changes of the parameters.
+    pub revision: u64,
+    pub parameters: BTreeMap<String, Setting>,
+    pub tags: Tags,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Setting {
+    pub value: String,
+    pub apply_method: String,
+}
+
+impl Group {
+    /// Gives an instance this group.
+    pub fn for_instance(&self, name: &str) -> ClusterChange {
+        ClusterChange::ModifyInstance {
+            name: name.to_owned(),
+            tier: None,
+            parameters: Some(self.values()),
+            annotations: self.edits(),
+        }
+    }
+
+    pub fn is_default(&self) -> bool {
+        self.name.starts_with("default.")
+    }
+
+    pub fn values(&self) -> Parameters {
+        self.parameters.iter().map(|(name, of)| (name.clone(), of.value.clone())).collect()
+    }
+
+    /// The annotations of a record that has these parameters.
+    pub fn edits(&self) -> Edits {
+        let mut deferred = self.values();
+        deferred.retain(|name, _| self.parameters[name].apply_method == "pending-reboot");
+        let own = Some(self).filter(|group| !group.is_default());
+        Edits::from([
+            GROUP.edit(own.map(|group| group.name.clone())),
+            GROUP_REVISION.edit(own.map(|group| group.revision)),
+            DEFERRED.edit(Some(deferred).filter(|values| !values.is_empty())),
+        ])
+    }
+}
+
+#[must_use]
+pub fn key(kind: &str, name: &str) -> String {
+    format!("{FOLDER}{kind}/{name}")
+}
+
+/// The group of this name. A default group is empty, and is not stored.
+pub(crate) fn read(control: &Client, kind: &str, name: &str) -> anyhow::Result<Group> {
+    let empty = Group { name: name.to_owned(), ..Group::default() };
+    if empty.is_default() {
+        return Ok(empty);
+    }
+    let stored = store::get(control, &key(kind, name))?;
+    Ok(stored.ok_or_else(|| anyhow::anyhow!("parameter group {name} no longer exists"))?.value)
+}

@@ -1,0 +1,10 @@
+//! What the front ends keep in the control store, with its types. Field names and keys are those of the releases.
+
+pub mod backtracks;
+pub mod events;
+pub mod group_copies;
+pub mod groups;
+pub mod login;
+pub mod operations;
+pub mod snapshots;
+pub mod store;

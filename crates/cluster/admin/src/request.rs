@@ -1,0 +1,321 @@
+//! The request that creates or changes a cluster, and its one validation (rule O40). Front ends only translate into it.
+
+use registry::annotations::{self, BACKUP_RETENTION, Edits};
+use registry::{
+    Client, ClusterChange, ClusterSpec, ClusterStatus, DISCARD_INHERITED, DbCluster, DbState,
+    EngineVersion, GlobalDatabase, InstanceSpec, MasterUser, Parameters, WriteForwarding,
+};
+
+use crate::Progress;
+use crate::backups::Retention;
+use crate::cluster_settings::{check_instances, check_other_regions, master_user};
+use crate::front_end::FrontEnd;
+use crate::global::unreachable_region;
+use crate::operation::{self, Record};
+use crate::records::group_copies;
+use crate::records::groups::Group;
+use crate::records::store::is_conflict;
+use crate::refusal::{Field, Reason};
+
+/// A change is given up when others have come first so many times.
+pub(crate) const CONFLICTS_MAX: usize = 16;
+const PASSWORD_BYTES_MAX: usize = 1024;
+const DAY_SECONDS: u64 = 24 * 3600;
+
+/// It has no `Debug`, as it holds a password.
+#[derive(Clone)]
+pub struct Credentials {
+    pub user: String,
+    pub password: String,
+}
+
+#[derive(Clone, Debug, Default)]
+pub enum ParameterChange {
+    #[default]
+    Keep,
+    /// Others stay.
+    Edit { set: Parameters, unset: Vec<String> },
+    /// These are all.
+    Replace(Parameters),
+    /// Its values were checked when it got them.
+    Group(Group),
+}
+
+/// What a cluster is to be. What is `None` or empty stays as it is, or gets its default.
+#[derive(Clone, Default)]
+pub struct Request {
+    pub master: Option<Credentials>,
+    pub parameters: ParameterChange,
+    /// Whether a copy has only its own parameters, and none of those that came with its data.
+    pub discards_inherited: bool,
+    pub auto_pause_seconds: Option<Option<u64>>,
+    pub forwards_locally: Option<bool>,
+    pub forwards_globally: Option<bool>,
+    pub backup_retention: Option<Retention>,
+    pub annotations: Edits,
+    pub new_instances: Vec<InstanceSpec>,
+    /// Of a cluster that exists: changes of its instances, and its stop or start.
+    pub changes: Vec<ClusterChange>,
+    /// It begins when the rest is stored.
+    pub operation: Option<operation::Checked>,
+}
+
+/// What only a new cluster is given.
+#[derive(Clone, Debug, Default)]
+pub struct NewCluster {
+    pub name: String,
+    pub engine: EngineVersion,
+    pub port: Option<u16>,
+    /// To create for the master user.
+    pub database: Option<String>,
+    /// Whether it gets the volume of its name, which the request's operation may have to make first.
+    pub has_volume: bool,
+    pub is_secondary: bool,
+}
+
+impl Request {
+    pub fn create(
+        &self,
+        front: &FrontEnd,
+        new: &NewCluster,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<ClusterStatus> {
+        check_new(front, new, self.master.as_ref())?;
+        let blank = DbCluster { engine: new.engine.clone(), ..DbCluster::default() };
+        self.check(front, &blank, progress)?;
+        Ok(front.control.create_cluster(&ClusterSpec {
+            name: new.name.clone(),
+            engine: new.engine.clone(),
+            existing_volume: new.has_volume,
+            port: new.port,
+            parameters: self.parameters_of(&blank),
+            master: self.master(front, &blank.engine)?,
+            database: new.database.clone(),
+            auto_pause_seconds: self.auto_pause_seconds.flatten(),
+            write_forwarding: self.write_forwarding(&blank),
+            secondary: new.is_secondary,
+            annotations: annotations::initial(self.edits()),
+            instances: self.new_instances.clone(),
+        })?)
+    }
+
+    /// Asks for what differs, unless the cluster has changed since it was read.
+    pub fn modify(
+        &self,
+        front: &FrontEnd,
+        status: &ClusterStatus,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<ClusterStatus> {
+        let cluster = &status.cluster;
+        if self.master.is_some() {
+            check_regions_answer(&front.control, cluster)?;
+        }
+        let mut changes = self.differences(cluster);
+        changes.extend(self.master(front, &cluster.engine)?.map(ClusterChange::Master));
+        let edits = self.edits();
+        if changes.is_empty() && !annotations::would_change(&cluster.annotations, &edits) {
+            return Ok(status.clone());
+        }
+        front.check_may_change(cluster)?;
+        self.check(front, cluster, progress)?;
+        // First, where the control plane looks for the operator's mark (`control` C120).
+        changes.insert(0, ClusterChange::Annotate(edits));
+        Ok(front.control.change_cluster_at(&cluster.name, Some(cluster.version), changes)?)
+    }
+
+    /// The same for the cluster as it is by then. Also returns it as it was just before.
+    pub fn modify_latest(
+        &self,
+        front: &FrontEnd,
+        name: &str,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<(ClusterStatus, DbCluster)> {
+        for _ in 0..CONFLICTS_MAX {
+            let before = front.control.cluster(name)?;
+            match self.modify(front, &before, progress) {
+                Err(error) if error.downcast_ref().is_some_and(is_conflict) => {}
+                outcome => return Ok((outcome?, before.cluster)),
+            }
+        }
+        anyhow::bail!("cluster {name} keeps changing; try again")
+    }
+
+    /// Refuses what this cluster could not run with, as far as the control plane does not. Only what changes is checked.
+    pub fn check(
+        &self,
+        front: &FrontEnd,
+        cluster: &DbCluster,
+        progress: &dyn Progress,
+    ) -> anyhow::Result<()> {
+        let next = self.parameters_of(cluster);
+        let are_changed = next != cluster.parameters;
+        if let ParameterChange::Edit { set: given, .. } | ParameterChange::Replace(given) =
+            &self.parameters
+            && are_changed
+        {
+            front.check_parameters(&cluster.engine, given, progress)?;
+        }
+        let incompatible = Field::Parameters.blame(Reason::Incompatible);
+        if are_changed || !self.new_instances.is_empty() {
+            let is_removed =
+                |name: &String| self.changes.contains(&ClusterChange::RemoveInstance(name.clone()));
+            let staying = cluster.instances.iter().filter(|instance| {
+                instance.transition != Some(DbState::Deleting) && !is_removed(&instance.name)
+            });
+            let own = staying.map(|instance| &instance.parameters);
+            let own: Vec<_> =
+                own.chain(self.new_instances.iter().map(|spec| &spec.parameters)).collect();
+            for given in own.iter().copied().chain([&next]) {
+                check_instances(&cluster.engine, given, own.len()).map_err(&incompatible)?;
+            }
+        }
+        if are_changed {
+            check_other_regions(&front.control, cluster, &next).map_err(&incompatible)?;
+        }
+        match self.backup_retention {
+            Some(wanted) if wanted.seconds() != BACKUP_RETENTION.get(&cluster.annotations) => {
+                check_retention(front, wanted)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// But for annotations and the master user.
+    fn differences(&self, cluster: &DbCluster) -> Vec<ClusterChange> {
+        let mut changes = Vec::new();
+        let parameters = self.parameters_of(cluster);
+        if parameters != cluster.parameters {
+            changes.push(ClusterChange::Parameters(parameters));
+        }
+        let auto_pause =
+            self.auto_pause_seconds.filter(|wanted| *wanted != cluster.auto_pause_seconds);
+        changes.extend(auto_pause.map(ClusterChange::AutoPause));
+        let forwarding = self.write_forwarding(cluster);
+        if forwarding != cluster.write_forwarding {
+            changes.push(ClusterChange::WriteForwarding(forwarding));
+        }
+        changes.extend(self.changes.iter().cloned());
+        changes.extend(self.new_instances.iter().cloned().map(ClusterChange::AddInstance));
+        changes
+    }
+
+    fn parameters_of(&self, cluster: &DbCluster) -> Parameters {
+        let mut all = match &self.parameters {
+            ParameterChange::Keep => cluster.parameters.clone(),
+            ParameterChange::Edit { set, unset } => {
+                let mut all = cluster.parameters.clone();
+                all.retain(|name, _| !unset.iter().any(|unset| unset.eq_ignore_ascii_case(name)));
+                all.extend(set.clone());
+                all
+            }
+            ParameterChange::Replace(all) => all.clone(),
+            ParameterChange::Group(group) => group_copies::parameters_with(cluster, group),
+        };
+        if self.discards_inherited && cluster.engine.profile().copies_inherit_parameters {
+            all.insert(DISCARD_INHERITED.to_owned(), "*".to_owned());
+        }
+        all
+    }
+
+    fn write_forwarding(&self, cluster: &DbCluster) -> WriteForwarding {
+        WriteForwarding {
+            local: self.forwards_locally.unwrap_or(cluster.write_forwarding.local),
+            global: self.forwards_globally.unwrap_or(cluster.write_forwarding.global),
+        }
+    }
+
+    fn edits(&self) -> Edits {
+        let mut edits = self.annotations.clone();
+        edits.extend(self.backup_retention.map(|wanted| BACKUP_RETENTION.edit(wanted.seconds())));
+        if let ParameterChange::Group(group) = &self.parameters {
+            edits.extend(group_copies::cluster_edits(group));
+        }
+        edits.extend(self.operation.iter().flat_map(operation::Checked::edits));
+        edits
+    }
+
+    fn master(
+        &self,
+        front: &FrontEnd,
+        engine: &EngineVersion,
+    ) -> anyhow::Result<Option<MasterUser>> {
+        let Some(credentials) = &self.master else { return Ok(None) };
+        credentials.check(front)?;
+        let Credentials { user, password } = credentials;
+        let master = match &front.overrides {
+            Some(overrides) => overrides.master_user(engine, user, password),
+            None => master_user(engine, user, password),
+        };
+        master.map(Some).map_err(Field::User.blame(Reason::Invalid))
+    }
+}
+
+impl Credentials {
+    /// Refuses a password that no server, or this front end, would take.
+    pub fn check(&self, front: &FrontEnd) -> anyhow::Result<()> {
+        let is_usable = (1..=PASSWORD_BYTES_MAX).contains(&self.password.len())
+            && !self.password.contains('\0');
+        Field::Password.require(is_usable, Reason::Invalid, || {
+            format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes and no NUL")
+        })?;
+        let allowed = &front.limits.password_characters;
+        Field::Password.require(
+            allowed.contains(&self.password.chars().count()),
+            Reason::Invalid,
+            || format!("a password must have {} to {} characters", allowed.start(), allowed.end()),
+        )
+    }
+}
+
+fn check_new(
+    front: &FrontEnd,
+    new: &NewCluster,
+    master: Option<&Credentials>,
+) -> anyhow::Result<()> {
+    front.check_new_name(&new.name, new.has_volume)?;
+    let others = Record::of(&front.control, &new.name)?;
+    if let Some(other) = others.iter().find(|other| other.makes_volume() && !new.has_volume) {
+        return Err(operation::in_the_way(other));
+    }
+    let port_min = front.limits.port_min;
+    Field::Port.require(new.port.is_none_or(|port| port >= port_min), Reason::Invalid, || {
+        format!("the port must be {port_min} or higher")
+    })?;
+    let is_aws_name = |name: &str| {
+        name.len() <= 63
+            && name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    for (field, name) in
+        [(Field::User, master.map(|master| &master.user)), (Field::Database, new.database.as_ref())]
+    {
+        let is_valid = !front.limits.needs_aws_names || name.is_none_or(|name| is_aws_name(name));
+        field.require(is_valid, Reason::Invalid, || {
+            "a name is a letter and then up to 62 letters, digits or underscores".to_owned()
+        })?;
+    }
+    Ok(())
+}
+
+fn check_retention(front: &FrontEnd, wanted: Retention) -> anyhow::Result<()> {
+    let Some(seconds) = wanted.seconds() else { return Ok(()) };
+    let installation = wanted.check(&front.control)?;
+    let Some(days_max) = front.limits.retention_days_max else { return Ok(()) };
+    let most = days_max.max(installation / DAY_SECONDS);
+    Field::Retention.require(seconds <= most * DAY_SECONDS, Reason::Invalid, || {
+        format!("a retention can be at most {most} days")
+    })
+}
+
+/// Refuses a new password that a secondary region would not get now.
+fn check_regions_answer(control: &Client, cluster: &DbCluster) -> anyhow::Result<()> {
+    let Some(volume) = cluster.volume.filter(|_| !cluster.secondary) else { return Ok(()) };
+    let Some(view) = control.global_of(volume, None)? else { return Ok(()) };
+    let database = GlobalDatabase::new(vec![control.clone()], &view.config.id);
+    let Some(away) = unreachable_region(&database, &view) else { return Ok(()) };
+    let message = format!(
+        "region {away} is unreachable and would keep the old password, so nothing was changed; bring it \
+         back, or set the password in SQL, which reaches {away} when it returns"
+    );
+    Err(Field::Password.refuse(Reason::State, message))
+}
