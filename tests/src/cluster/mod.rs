@@ -14,6 +14,7 @@ pub mod minio;
 pub mod minors;
 mod ports;
 mod processes;
+pub mod rds;
 pub mod regions;
 pub mod shared;
 mod speed;

@@ -107,11 +107,13 @@ mod full {
 
     #[test]
     fn boto3_runs_every_action() -> Result<()> {
+        let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
         python(&cluster(&[])?.0, &["all"])
     }
 
     #[test]
     fn the_aws_cli_runs_every_action() -> Result<()> {
+        let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
         python(&cluster(&[])?.0, &["all", &tools()])
     }
 

@@ -5,14 +5,14 @@ use std::fs;
 use std::ops::Deref;
 use std::process::Child;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tests::cluster::kubernetes::Shell;
 use tests::cluster::systemd::eventually;
-use tests::cluster::{free_port_pair, sixfold_binary};
+use tests::cluster::{PATIENCE, free_port_pair, sixfold_binary, wait_for_exit};
 
 pub struct WithoutNodes {
-    /// The operator is last.
+    /// The RDS API and the operator are last.
     processes: Vec<Child>,
     pub control: String,
     /// The RDS API.
@@ -30,6 +30,11 @@ impl Deref for WithoutNodes {
 
 impl WithoutNodes {
     pub fn start() -> Result<WithoutNodes> {
+        WithoutNodes::start_with("")
+    }
+
+    /// With more options of the control plane.
+    pub fn start_with(control_options: &str) -> Result<WithoutNodes> {
         let port = free_port_pair()?;
         let [control, api] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
         let mut this = WithoutNodes {
@@ -56,7 +61,10 @@ impl WithoutNodes {
             if let Some(node) = name.strip_prefix("storage-").map(|node| node.replace('-', "")) {
                 this.launch(name, &format!(r#""$1" node {options} --name {node} --az {node:.1} --listen 127.0.0.1:0 --control {control}"#))?;
             } else if name == "control" {
-                this.launch(name, &format!(r#""$1" control {options} --listen {control}"#))?;
+                this.launch(
+                    name,
+                    &format!(r#""$1" control {options} --listen {control} {control_options}"#),
+                )?;
             }
         }
         this.launch("api", &format!(r#""$1" api --tls api --control {control} --listen {api}"#))?;
@@ -117,7 +125,27 @@ impl WithoutNodes {
             self.get("-n sixfold configmap/sixfold", r".data.operator\.json")?.parse()?;
         config["control"] = self.control.clone().into();
         fs::write(self.dir.path().join("operator.json"), config.to_string())?;
-        self.launch("operator", r#"env KUBECONFIG=operator.kubeconfig "$1-operator" --config operator.json --name only --dir operator --http 127.0.0.1:0"#)
+        self.launch_operator("")
+    }
+
+    /// With these variables.
+    pub fn launch_operator(&mut self, environment: &str) -> Result<()> {
+        let options = "--config operator.json --name only --dir operator --http 127.0.0.1:0";
+        self.launch(
+            "operator",
+            &format!(r#"env KUBECONFIG=operator.kubeconfig {environment} "$1-operator" {options}"#),
+        )
+    }
+
+    /// Waits until it has ended by itself.
+    pub fn wait_for_operator(&mut self) -> Result<()> {
+        wait_for_exit(self.processes.last_mut().context("the operator")?, PATIENCE).map(drop)
+    }
+
+    /// The RDS API's server.
+    pub fn kill_api(&mut self) -> Result<()> {
+        let mut api = self.processes.remove(self.processes.len() - 2);
+        Ok(api.kill().and_then(|()| api.wait()).map(drop)?)
     }
 
     pub fn kill_operator(&mut self) -> Result<()> {

@@ -12,5 +12,6 @@ mod planned;
 mod random;
 mod regions;
 mod reserve;
+mod resumed;
 mod settings;
 mod unfinished;
