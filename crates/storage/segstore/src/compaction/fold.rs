@@ -174,8 +174,8 @@ impl Folder<'_> {
         Some(Version { what: What::Image(page.into()), ..last.clone() })
     }
 
-    /// Whether a chain that is too short for an image ends with one anyway. A read applies the parts of all delta layers, and
-    /// a flush does not know how many the older ones have. So a chain is drawn with the chance of its share of the interval.
+    /// Whether a chain that is too short for an image ends with one anyway, as it is long with the parts in older delta layers.
+    /// Counting those takes reads, so only a sample is counted: a chain is drawn with the chance of its share of the interval.
     fn is_drawn(&self, key: &PageKey, versions: &[Version], interval: usize) -> bool {
         let is_unsettled_part = |version: &Version| {
             matches!(version.what, What::Apply(_)) && version.span.end > self.low_water
@@ -188,8 +188,11 @@ impl Folder<'_> {
         };
         let mut hasher = DefaultHasher::new();
         (key, last.span.end).hash(&mut hasher);
+        let mut below = Found::default();
         versions.iter().all(|version| matches!(version.what, What::Apply(_)))
             && hasher.finish() % (interval as u64) < parts as u64
+            && self.older.collect(self.engine, key, Lsn::MAX, &mut below, &|_| false).is_ok()
+            && below.part_count() + parts > interval
     }
 
     /// Puts images between the parts of a chain that is long although reads may still want every
