@@ -11,11 +11,12 @@ use crate::backups::Retention;
 use crate::cluster_settings::{check_instances, check_other_regions, master_user};
 use crate::front_end::FrontEnd;
 use crate::global::unreachable_region;
-use crate::operation::{self, Record};
+use crate::operation;
 use crate::records::group_copies;
 use crate::records::groups::Group;
 use crate::records::store::is_conflict;
 use crate::refusal::{Field, Reason};
+use crate::volumes::lookup;
 
 /// A change is given up when others have come first so many times.
 pub(crate) const CONFLICTS_MAX: usize = 16;
@@ -130,6 +131,7 @@ impl Request {
         name: &str,
         progress: &dyn Progress,
     ) -> anyhow::Result<(ClusterStatus, DbCluster)> {
+        operation::warn_if_unfinished(&front.control, name, progress);
         for _ in 0..CONFLICTS_MAX {
             let before = front.control.cluster(name)?;
             match self.modify(front, &before, progress) {
@@ -273,9 +275,8 @@ fn check_new(
     master: Option<&Credentials>,
 ) -> anyhow::Result<()> {
     front.check_new_name(&new.name, new.has_volume)?;
-    let others = Record::of(&front.control, &new.name)?;
-    if let Some(other) = others.iter().find(|other| other.makes_volume() && !new.has_volume) {
-        return Err(operation::in_the_way(other));
+    if !new.has_volume || lookup(&front.control, &new.name)?.is_none() {
+        operation::check_not_reserved(&front.control, &new.name)?;
     }
     let port_min = front.limits.port_min;
     Field::Port.require(new.port.is_none_or(|port| port >= port_min), Reason::Invalid, || {

@@ -80,6 +80,9 @@ fn wait(
         let status = client.status_in_brief().ok();
         let now = status.as_ref().and_then(|status| find(status, volume));
         if let (Some(status), Some(now)) = (&status, now) {
+            if registry::is_set_aside(&now.name) {
+                bail!("a rewind, upgrade or import has replaced volume {} meanwhile", volume.name);
+            }
             if now.epoch > *epoch
                 && let Some(writer) = ready_writer(status, now)
             {

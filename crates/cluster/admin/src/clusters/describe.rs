@@ -1,9 +1,21 @@
 //! A cluster as scripts read it. Field names are a contract.
 
-use registry::annotations::{LAST_MOVE, USER_ID};
+use registry::annotations::{FAILURE, LAST_MOVE, USER_ID};
 use registry::sizes::{Size, class_of};
-use registry::{ClusterStatus, DbEndpoint, DbInstance, InstanceStatus};
+use registry::{ClusterStatus, DbEndpoint, DbInstance, DbState, InstanceStatus};
 use serde_json::{Value, json};
+
+/// The control plane goes on waiting for the volume of a cluster whose restore or clone has failed. This shows it as failed.
+#[doc(hidden)]
+#[must_use]
+pub fn with_failure(mut status: ClusterStatus) -> ClusterStatus {
+    let failure = FAILURE.text(&status.cluster.annotations);
+    if let Some(failure) = failure.filter(|_| status.state == DbState::Creating) {
+        status.problem = Some(format!("{failure}. The cluster has no data; delete it"));
+        status.state = DbState::Failed;
+    }
+    status
+}
 
 /// A cluster with its endpoints and instances, and without its password's verifier.
 #[must_use]

@@ -13,7 +13,7 @@ pub use crate::cluster_settings::{
 #[doc(hidden)]
 pub use delete::delete;
 pub use delete::delete_with_backup;
-pub use describe::describe;
+pub use describe::{describe, with_failure};
 pub use effect::wait_for_effect;
 pub use instance_parameters::{InstanceChange, checked_parameters};
 pub use requests::{

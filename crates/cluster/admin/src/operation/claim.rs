@@ -17,6 +17,8 @@ const FOLDER: &str = "rds/claims/";
 pub(super) const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// A claim that has not been renewed for this long, by the observer's clock, is taken over.
 pub(super) const EXPIRES_AFTER: Duration = Duration::from_secs(20);
+/// How long a command waits for a claim: longer than one lasts, or than its holder takes to notice that it is to stop.
+pub(super) const CLAIMED_WITHIN: Duration = EXPIRES_AFTER.saturating_mul(3);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holder {

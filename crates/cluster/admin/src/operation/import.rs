@@ -5,9 +5,9 @@ use anyhow::bail;
 use env::lock;
 use migrate::Context;
 
+use super::conflicts::in_the_way;
 use super::job::{Job, Stop};
 use super::record::Record;
-use super::requests::in_the_way;
 use crate::Progress;
 use crate::front_end::FrontEnd;
 use crate::migration::{Comparison, Destination, Outcome, Step, import_comparing};
@@ -70,7 +70,9 @@ fn record(context: &Context, destination: Destination<'_>, step: Step) -> anyhow
     loop {
         let all = context.ask("read the operations", |control| Record::of(control, name))?;
         let (imports, others): (Vec<_>, Vec<_>) = all.into_iter().partition(Record::is_import);
-        let is_in_the_way = |other: &&Record| other.is_running() && !other.has_outlived_cluster;
+        let is_in_the_way = |other: &&Record| {
+            other.makes_volume() || other.is_running() && !other.has_outlived_cluster
+        };
         if let Some(other) = others.iter().find(is_in_the_way).filter(|_| step != Step::Cancel) {
             return Err(in_the_way(other));
         }

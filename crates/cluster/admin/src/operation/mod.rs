@@ -3,9 +3,10 @@
 //!
 //! Reading order: `kind` (what an operation is), one file for each of them (`copy`, `rewind`, `upgrade`, `rename`, `join`,
 //! `delete`) and their list in `kinds`; `record` and `claim` (what is stored); `job` and `run` (carrying one out);
-//! `requests` and `worker` (what front ends call); `import`.
+//! `requests`, `conflicts` and `worker` (what front ends call); `import`.
 
 mod claim;
+mod conflicts;
 mod copy;
 mod delete;
 mod import;
@@ -23,12 +24,13 @@ mod upgrade;
 mod worker;
 
 pub use claim::Claims;
+pub(crate) use conflicts::check_not_reserved;
+pub use conflicts::{check_finished, warn_if_unfinished};
 pub use copy::Restored;
 pub use delete::{check_deletion, how_to_unprotect};
 pub use import::import;
 pub use kind::Kind;
 pub use record::{Record, Records};
-pub(crate) use requests::in_the_way;
 pub use requests::{Checked, cancel, check, perform, request_cancellation, resume, submit};
 pub use rewind::{Rewinding, rehearse_rewind};
 pub use run::is_passing;

@@ -9,7 +9,7 @@ use backup::Time;
 use registry::{Client, ClusterPhase, ClusterStatus, DbCluster, ProblemCode};
 use serde::{Deserialize, Serialize};
 
-use super::claim::{EXPIRES_AFTER, Holder};
+use super::claim::{CLAIMED_WITHIN, EXPIRES_AFTER, Holder};
 use crate::records::operations::{Entry, Operation};
 use crate::records::store::{Result, Stored, is_conflict};
 
@@ -139,6 +139,16 @@ impl Record {
     pub(super) fn is_stale(&self) -> bool {
         let Document { renewed, entry, .. } = &self.stored.value;
         Time::now().since(entry.origin.begun.unwrap_or_default().max(*renewed)) > EXPIRES_AFTER
+    }
+
+    /// Whether the command that has recorded it may still be waiting for the claim.
+    pub(super) fn awaits_its_command(&self) -> bool {
+        let Document { renewed, entry, is_cancelled, .. } = &self.stored.value;
+        let is_recent = |begun| Time::now().since(begun) < CLAIMED_WITHIN;
+        entry.origin.is_command
+            && !is_cancelled
+            && *renewed == Time::default()
+            && entry.origin.begun.is_some_and(is_recent)
     }
 
     /// Whether it is a restore or a clone that is to make a volume of its name.

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, bail};
 use registry::{Client, ClusterChange, ClusterPhase, ClusterStatus, DbState, ProblemCode};
 
+use super::conflicts::check_not_reserved;
 use super::job::{Job, Pending};
 use super::kind::{Kind, Retry, Step};
 use crate::Progress;
@@ -29,6 +30,7 @@ impl Kind for Rename {
 
     fn check(&self, front: &FrontEnd, name: &str, _: &dyn Progress) -> anyhow::Result<()> {
         front.check_new_name(&self.to, false)?;
+        check_not_reserved(&front.control, &self.to)?;
         let cluster = front.control.cluster(name)?.cluster;
         Field::Cluster.require(!cluster.external, Reason::State, || {
             format!("cluster {name} belongs to `sixfold dev up` and cannot be renamed")

@@ -6,7 +6,8 @@ use anyhow::{Context as _, bail, ensure};
 use registry::annotations::Edits;
 use registry::{Client, ClusterChange, ClusterPhase, ClusterStatus, DbCluster};
 
-use super::claim::{Claims, EXPIRES_AFTER};
+use super::claim::{CLAIMED_WITHIN, Claims, EXPIRES_AFTER};
+use super::conflicts::check_idle;
 use super::job::Job;
 use super::kind::Kind;
 use super::kinds::kind_of;
@@ -20,8 +21,6 @@ use crate::volumes::has_unfinished_import;
 use crate::{Progress, wait_for};
 
 const CONFLICTS_MAX: usize = 16;
-/// Longer than a claim lasts, or than its holder takes to notice that it is to stop.
-const CLAIMED_WITHIN: Duration = EXPIRES_AFTER.saturating_mul(3);
 const CANCELLED_WITHIN: Duration = Duration::from_secs(600);
 
 /// An operation that has passed its check, to be stored together with a [`Request`](crate::request::Request).
@@ -44,45 +43,6 @@ pub fn check<K: Kind>(
     kind.check(front, name, progress)?;
     check_idle(front, name, &kind)?;
     Ok(Checked(Entry::new(kind.stored(), front.is_command)))
-}
-
-/// Returns the records that a new operation takes the place of.
-fn check_idle<K: Kind>(front: &FrontEnd, name: &str, kind: &K) -> anyhow::Result<Vec<Record>> {
-    let mut others = Record::of(&front.control, name)?;
-    let is_same_kind = |other: &Record| other.summary().kind == K::NAME;
-    others
-        .retain(|other| !other.is_import() && (!other.has_outlived_cluster || is_same_kind(other)));
-    let cluster = if others.is_empty() { None } else { cluster_named(&front.control, name)? };
-    let mut replaced = Vec::new();
-    for other in others {
-        let is_abandoned =
-            front.is_command && other.stored.value.entry.origin.is_command && !other.is_running();
-        let is_replaced = cluster
-            .as_ref()
-            .is_some_and(|status| kind.replaces(front, other.operation(), &status.cluster));
-        if other.has_outlived_cluster
-            && cluster.as_ref().is_some_and(|status| Some(status.cluster.id) != other.cluster_id())
-        {
-            continue;
-        }
-        if other.failure().is_some() || is_abandoned || is_replaced && !other.has_outlived_cluster {
-            replaced.push(other);
-        } else if !other.has_outlived_cluster {
-            return Err(in_the_way(&other));
-        }
-    }
-    Ok(replaced)
-}
-
-pub(crate) fn in_the_way(record: &Record) -> anyhow::Error {
-    let summary = record.summary();
-    let (name, noun) = (&summary.name, summary.noun);
-    // The Terraform provider retries on the first words.
-    let message = format!(
-        "{name} is not currently in the available state: its {noun} is unfinished ({summary}). Wait for it, or run \
-         `sixfold operation cancel {name}`"
-    );
-    Field::Cluster.refuse(Reason::State, message)
 }
 
 /// The record of a new operation: in this cluster's, unless it makes that cluster's volume or comes after its deletion.
@@ -159,7 +119,7 @@ fn begin<'a, K: Kind>(
         let cluster = cluster_named(control, name)?.map(|status| status.cluster);
         let replaced = check_idle(front, name, kind)?;
         let mut record = new_record(front, name, kind.clone(), cluster.as_ref());
-        // A server begins what it finds unclaimed. One that has the claim gives it up when its operation is replaced.
+        // A process that has the claim gives it up when its operation is replaced.
         let is_claimed = claims.hold(record.claim_key())?;
         let stored = store(control, &mut record, cluster.as_ref(), &replaced);
         if is_claimed && stored.is_err() {

@@ -80,6 +80,7 @@ pub(super) fn attempt<K: Kind>(
             cancel(kind, job, output, anyhow!("the {what} of {name} was cancelled"))
         }
         _ if is_interrupted && job.is_own && is_reversible(kind, job) => {
+            job.progress.say(&format!("cancelling the {what} of {name}"));
             cancel(kind, job, output, error)
         }
         _ if !is_interrupted && is_final::<K>(job, &error) => {

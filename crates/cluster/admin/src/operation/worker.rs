@@ -59,7 +59,8 @@ impl Worker {
             let pause = BACKOFF * record.stored.value.advance.failures.clamp(1, 10);
             let is_due = record.stored.value.is_cancelled
                 || self.ended.get(&id(record)).is_none_or(|at| at.elapsed() >= pause);
-            if is_due && record.failure().is_none() && self.start(record)? {
+            let is_open = record.failure().is_none() && !record.awaits_its_command();
+            if is_due && is_open && self.start(record)? {
                 self.ended.insert(id(record), Instant::now());
             }
         }

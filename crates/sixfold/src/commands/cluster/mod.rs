@@ -28,11 +28,15 @@ fn warn_if_backup_is_off(args: &ListArgs) -> anyhow::Result<()> {
 /// Runs a subcommand.
 pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
     match command {
-        ClusterCommand::List(args) => print::clusters(&connect(&args)?.clusters()?, args.json),
+        ClusterCommand::List(args) => {
+            let all = connect(&args)?.clusters()?.into_iter().map(clusters::with_failure);
+            print::clusters(&Vec::from_iter(all), args.json)
+        }
         ClusterCommand::Hosts(args) => print::hosts(&connect(&args)?.hosts()?, args.json),
         ClusterCommand::Show(args) => {
             let control = connect(&args.list)?;
-            print::cluster(&control, &control.cluster(&args.name)?, None, args.list.json)?;
+            let status = clusters::with_failure(control.cluster(&args.name)?);
+            print::cluster(&control, &status, None, args.list.json)?;
             warn_if_backup_is_off(&args.list)
         }
         ClusterCommand::Create(args) => {

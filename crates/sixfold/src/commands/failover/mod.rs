@@ -14,6 +14,7 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
     let client = Client::new(&args.of.cluster.control_address()?);
     let name = &*args.of.volume;
     let volume = admin::volumes::find_selected(&client, name)?;
+    admin::operation::check_finished(&client, name)?;
     let done = switch_over_with(&client, &volume, args.target.clone(), args.force, &Terminal)?;
     if args.of.json {
         return print_result(&json!({ "failover": done }).to_string());

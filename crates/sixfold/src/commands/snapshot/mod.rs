@@ -18,6 +18,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
     match command {
         SnapshotCommand::Create(NameArgs { name, of }) => {
             let (control, bucket) = open(of)?;
+            admin::operation::warn_if_unfinished(&control, &of.volume, &Terminal);
             signals::install()?;
             let snapshot = snapshots::create(&control, &bucket, &of.volume, name, &Terminal)?;
             print_either(of.json, &json!({ "snapshot": describe(&snapshot) }), || {

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod print;
 
+use admin::operation::Record;
 use admin::status::{self, Report};
 use anyhow::Context as _;
 use local::Layout;
@@ -29,6 +30,12 @@ fn region(control: &registry::Client, report: &Report) -> Option<String> {
     super::global::report::summary(&control.global_of(id, None).ok()??)
 }
 
+/// A line for each unfinished operation.
+fn operations(control: &registry::Client, name: &str) -> Vec<String> {
+    let all = Record::of(control, name).unwrap_or_default();
+    all.iter().map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
+}
+
 /// Prints the status.
 pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<()> {
     let mut report = look(&args.cluster, &args.volume)?;
@@ -43,6 +50,7 @@ pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<
     } else {
         let dependency = files.and_then(|files| files.dependency());
         let notes = dependency.into_iter().chain(region(&control, &report));
+        let notes = notes.chain(id.map(|_| operations(&control, &args.volume)).unwrap_or_default());
         notes.fold(print::text(&report, page), |text, line| format!("{text}\n{line}"))
     };
     print_result(&text)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use registry::{ClusterChange, ClusterSpec, DocumentWrite};
 use serde_json::{Value, json};
+use tests::cluster::signal;
 use tests::cluster::systemd::eventually;
 
 use self::site::Site;
@@ -223,6 +224,13 @@ fn an_operation_is_cancelled_by_another_front_end_until_it_takes_effect() -> Res
     assert_eq!(site.json("operation cancel copy")?["cancelled"]["kind"], "clone");
     site.refused("operation cancel copy", "has no unfinished operation")?;
     site.killed(rewind, 0)?;
+    site.refused("failover shop", "its rewind is unfinished")?;
+    ensure!(site.run("status shop")?.contains("unfinished rewind: step 1 of 3"));
+    for change in ["cluster modify shop --set work_mem=8MB", "snapshot create late --cluster shop"]
+    {
+        let said = site.cluster.try_sixfold(&Vec::from_iter(change.split(' ')))?.stderr;
+        ensure!(String::from_utf8(said)?.contains("the rewind of shop is unfinished"), "{change}");
+    }
     site.run("operation cancel shop")?;
     assert!(site.volumes_of("copy")?.is_empty() && site.volumes_of("shop")? == ["shop"]);
 
@@ -275,7 +283,45 @@ fn an_operation_is_cancelled_by_another_front_end_until_it_takes_effect() -> Res
     site.run("volume rewind shop --undo")?;
     assert_eq!((site.volume("shop")?.id, site.operations()?), (first, Vec::new()));
 
-    cancels_an_import(&site)
+    cancels_an_import(&site)?;
+    a_cancelled_clone_fails_its_cluster(&mut site)?;
+    a_server_leaves_an_operation_to_the_command_that_waits_for_its_claim(&mut site)
+}
+
+fn a_cancelled_clone_fails_its_cluster(site: &mut Site) -> Result<()> {
+    site.start_api(Some(0))?;
+    let names = "SourceDBClusterIdentifier=main DBClusterIdentifier=empty";
+    // The server may be killed before it has answered.
+    site.rds.call(&format!("RestoreDBClusterToPointInTime {names} RestoreType=copy-on-write")).ok();
+    site.wait_for_api_to_end()?;
+    site.run("operation cancel empty")?;
+    let shown = site.json("cluster show empty")?;
+    assert_eq!(shown["state"], "failed");
+    assert_eq!(shown["problem"], "Clone cancelled. The cluster has no data; delete it");
+    Ok(())
+}
+
+fn a_server_leaves_an_operation_to_the_command_that_waits_for_its_claim(
+    site: &mut Site,
+) -> Result<()> {
+    site.start_api(None)?;
+    let id = site.control.cluster("shop")?.cluster.id;
+    write_claim(site, id, Some("elsewhere".into()))?;
+    let deletion = Running::start(&site.cluster, &["cluster", "delete", "shop", "--yes"])?;
+    eventually(|| {
+        ensure!(site.operations()?.len() == 1);
+        Ok(())
+    })?;
+    signal(deletion.pid(), libc::SIGSTOP);
+    write_claim(site, id, None)?;
+    // The server finishes a later request, so it has had its turn at this one.
+    let names = "SourceDBClusterIdentifier=main DBClusterIdentifier=later";
+    site.rds.call(&format!("RestoreDBClusterToPointInTime {names} RestoreType=copy-on-write"))?;
+    eventually(|| site.volume("later"))?;
+    signal(deletion.pid(), libc::SIGCONT);
+    deletion.finish()?;
+    assert!(site.control.cluster("shop").is_err());
+    Ok(())
 }
 
 fn cancels_an_import(site: &Site) -> Result<()> {
@@ -300,11 +346,18 @@ fn cancels_an_import(site: &Site) -> Result<()> {
     site.refused("operation resume moved", "run its `sixfold import` again")?;
     site.refused("operation cancel moved", "with --cancel")?;
     let _running = follow()?;
+    for taking in
+        ["volume clone main moved", "restore --name moved", "cluster create moved --no-wait"]
+    {
+        site.refused(taking, "its import is unfinished")?;
+    }
     site.run("operation cancel moved")?;
     assert_eq!(
         (source.slots()?, site.volumes_of("moved")?.len(), site.operations()?.len()),
         (0, 0, 0)
     );
+    let again = ["import", "--volume", "moved", "--from", &source.url(), "--cancel"];
+    ensure!(Running::start(&site.cluster, &again)?.finish()?.contains("nothing to cancel"));
     Ok(())
 }
 

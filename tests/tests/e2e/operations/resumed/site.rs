@@ -98,6 +98,12 @@ impl Site {
         }
     }
 
+    pub fn wait_for_api_to_end(&mut self) -> Result<()> {
+        let status = wait_for_exit(self.api.as_mut().context("started")?, PATIENCE)?;
+        ensure!(status.signal() == Some(libc::SIGKILL), "{status}");
+        Ok(())
+    }
+
     /// Has an API server begin an operation and be killed after this step, and a command finish it.
     pub fn hand_to_command(&mut self, request: &str, step: usize) -> Result<()> {
         self.start_api(Some(step))?;
@@ -105,8 +111,7 @@ impl Site {
         if let Err(error) = self.rds.call(request) {
             ensure!(!error.to_string().contains("<Error>"), "{request}: {error}");
         }
-        let status = wait_for_exit(self.api.as_mut().context("started")?, PATIENCE)?;
-        ensure!(status.signal() == Some(libc::SIGKILL), "{request}, step {step}: {status}");
+        self.wait_for_api_to_end().with_context(|| format!("{request}, step {step}"))?;
         let [operation] = &self.operations()?[..] else {
             anyhow::bail!("{request}: {:?}", self.operations())
         };

@@ -1,0 +1,96 @@
+//! What an unfinished operation rules out (rule O43).
+
+use registry::Client;
+
+use super::kind::Kind;
+use super::record::{Record, cluster_named};
+use crate::Progress;
+use crate::front_end::FrontEnd;
+use crate::refusal::{Field, Reason};
+use crate::volumes::has_unfinished_import;
+
+/// Returns the records that a new operation takes the place of.
+pub(super) fn check_idle<K: Kind>(
+    front: &FrontEnd,
+    name: &str,
+    kind: &K,
+) -> anyhow::Result<Vec<Record>> {
+    let mut others = Record::of(&front.control, name)?;
+    if K::CREATES {
+        check_no_import(&front.control, &others)?;
+    }
+    let is_same_kind = |other: &Record| other.summary().kind == K::NAME;
+    others
+        .retain(|other| !other.is_import() && (!other.has_outlived_cluster || is_same_kind(other)));
+    let cluster = if others.is_empty() { None } else { cluster_named(&front.control, name)? };
+    let mut replaced = Vec::new();
+    for other in others {
+        let is_abandoned =
+            front.is_command && other.stored.value.entry.origin.is_command && !other.is_running();
+        let is_replaced = cluster
+            .as_ref()
+            .is_some_and(|status| kind.replaces(front, other.operation(), &status.cluster));
+        if other.has_outlived_cluster
+            && cluster.as_ref().is_some_and(|status| Some(status.cluster.id) != other.cluster_id())
+        {
+            continue;
+        }
+        if other.failure().is_some() || is_abandoned || is_replaced && !other.has_outlived_cluster {
+            replaced.push(other);
+        } else if !other.has_outlived_cluster {
+            return Err(in_the_way(&other));
+        }
+    }
+    Ok(replaced)
+}
+
+pub(super) fn in_the_way(record: &Record) -> anyhow::Error {
+    let summary = record.summary();
+    let (name, noun) = (&summary.name, summary.noun);
+    // The Terraform provider retries on the first words.
+    let message = format!(
+        "{name} is not currently in the available state: its {noun} is unfinished ({summary}). Wait for it, or run \
+         `sixfold operation cancel {name}`"
+    );
+    Field::Cluster.refuse(Reason::State, message)
+}
+
+/// An import keeps its copy where a restore or a clone to that name would, and would be discarded as their leftover.
+fn check_no_import(control: &Client, records: &[Record]) -> anyhow::Result<()> {
+    for import in records.iter().filter(|record| record.is_import()) {
+        if import.is_running() || has_unfinished_import(control, &import.name)? {
+            return Err(in_the_way(import));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a name whose volume a restore, a clone or an import is making.
+pub(crate) fn check_not_reserved(control: &Client, name: &str) -> anyhow::Result<()> {
+    let records = Record::of(control, name)?;
+    check_no_import(control, &records)?;
+    records.iter().find(|record| record.makes_volume()).map_or(Ok(()), |it| Err(in_the_way(it)))
+}
+
+/// The operation that is changing this cluster or volume, or will go on to.
+fn unfinished(control: &Client, name: &str) -> anyhow::Result<Option<Record>> {
+    let is_ahead = |record: &Record| {
+        !record.is_import() && !record.has_outlived_cluster && record.failure().is_none()
+    };
+    Ok(Record::of(control, name)?.into_iter().find(is_ahead))
+}
+
+/// Refuses a cluster or volume that has an unfinished operation.
+pub fn check_finished(control: &Client, name: &str) -> anyhow::Result<()> {
+    unfinished(control, name)?.map_or(Ok(()), |record| Err(in_the_way(&record)))
+}
+
+/// For a change that may go ahead beside an operation: its user may believe that a killed command is over.
+pub fn warn_if_unfinished(control: &Client, name: &str, progress: &dyn Progress) {
+    if let Ok(Some(record)) = unfinished(control, name) {
+        let noun = record.summary().noun;
+        progress.warn(&format!(
+            "the {noun} of {name} is unfinished and will go on; see `sixfold operation list {name}`"
+        ));
+    }
+}
