@@ -1,22 +1,24 @@
-//! A development cluster, as its agent sees it. The agent runs the clusters and instances that are created through the
-//! API. It also shows the members of `dev up` as the cluster `main`, and stops and restarts them on request.
+//! A development cluster, as its agent sees it: the directories, ports and options that `dev up` has chosen, and the holds.
 
 use std::path::{Path, PathBuf};
 
 use agent::Instance;
 use anyhow::Context as _;
-use installation::runner::DevelopmentCluster;
+use installation::runner::{DevelopmentCluster, Preset, ROUTER_NAME, Spawn};
 use registry::ExternalCluster;
 use system::processes::Process;
 
+use crate::clusters::parameters::is_parameter;
 use crate::directory::layout::Layout;
 use crate::directory::names::{
     AGENT, CONTROL, MAIN_VOLUME, NODES, REPLICAS, ROUTER, SPARES, WRITER,
 };
 use crate::directory::saved::Saved;
-use crate::members::agent::FORWARD_WRITES;
-use crate::members::member::{self, Member, Role};
-use crate::supervisor::request::{Request, ask};
+use crate::members::holds;
+use crate::members::member::{self, Member};
+
+/// Begins the variables that give a new MySQL database its administrator.
+const MYSQL_ACCOUNT: &str = "SIXFOLD_MYSQL_";
 
 struct Development {
     layout: Layout,
@@ -27,6 +29,11 @@ pub fn around_agent(agent: &Path) -> anyhow::Result<Box<dyn DevelopmentCluster>>
     let agent = std::path::absolute(agent).context("cannot find the current directory")?;
     let layout = Layout::new(agent.parent().context("--dir has no parent")?)?;
     Ok(Box::new(Development { layout }))
+}
+
+/// The name that `dev kill`, the logs and `dev.json` have for one of the agent's processes.
+fn own_name(name: &str) -> &str {
+    if name == ROUTER_NAME { ROUTER } else { name }
 }
 
 impl Development {
@@ -49,24 +56,21 @@ impl DevelopmentCluster for Development {
 
     fn cluster(&self) -> anyhow::Result<ExternalCluster> {
         let saved = self.saved()?;
-        let is_main = |it: &Member| it.role == Role::Compute && !saved.served.contains_key(it.name);
-        let describe = |member: Member| {
-            let zone = member.az().unwrap_or_default().to_owned();
-            Some((member.name.to_owned(), zone, member.address(&saved).parse().ok()?))
-        };
+        let all = member::instances(&self.layout, &saved).into_iter();
+        let describe = |of: Member| Some((of.name, of.zone?, of.address.parse().ok()?));
         Ok(ExternalCluster {
             name: MAIN_VOLUME.to_owned(),
             writer: saved.endpoint().parse()?,
-            instances: member::all(&saved).filter(is_main).filter_map(describe).collect(),
+            instances: all.filter(|of| of.is_in(MAIN_VOLUME)).filter_map(describe).collect(),
         })
     }
 
     fn process(&self, name: &str) -> Option<Process> {
-        Process::from_file(&self.layout.pid_file(name))
+        Process::from_file(&self.layout.pid_file(own_name(name)))
     }
 
     fn start(&self, name: &str) -> anyhow::Result<()> {
-        ask(&self.layout, &Request::Start(name.to_owned())).map(drop)
+        holds::release(&self.layout, own_name(name))
     }
 
     /// The rules of `main`, which admit everybody on this machine; they also apply where there is no password to ask for.
@@ -80,10 +84,40 @@ impl DevelopmentCluster for Development {
         let mut options = vec![format!("--az-latency={}", saved.az_latency.to_flag())];
         let cache_limit = saved.cache_limit.filter(|_| instance.engine.profile().has_cache_limit);
         options.extend(cache_limit.map(|bytes| format!("--cache-limit={bytes}")));
-        let forwards = saved.write_forwarding && instance.cluster == MAIN_VOLUME;
-        options.extend((forwards && !instance.forwards_writes).then(|| FORWARD_WRITES.to_owned()));
-        let settings = saved.settings.iter().filter(|_| instance.cluster == MAIN_VOLUME);
-        options.extend(settings.map(|(name, value)| format!("--set={name}={value}")));
+        if instance.cluster == MAIN_VOLUME {
+            let checksums = saved.locale.get("data-checksums");
+            options.extend(checksums.map(|value| format!("--data-checksums={value}")));
+            let others = saved.settings.iter().filter(|(name, value)| !is_parameter(name, value));
+            options.extend(others.map(|(name, value)| format!("--set={name}={value}")));
+        }
         Ok(options)
+    }
+
+    fn is_held(&self, name: &str) -> bool {
+        holds::is_held(&self.layout, own_name(name))
+    }
+
+    fn preset(&self, name: &str) -> anyhow::Result<Preset> {
+        let (saved, name) = (self.saved()?, own_name(name));
+        let mut preset = Preset {
+            control: saved.through.get(CONTROL).cloned(),
+            http: saved.http.get(name).and_then(|address| address.parse().ok()),
+            shares_identity: !saved.regions.is_empty(),
+            ..Preset::default()
+        };
+        if name == ROUTER {
+            preset.name = Some(ROUTER.to_owned());
+            preset.arguments = vec!["--audit-log".into(), self.layout.audit_log().into()];
+            preset.arguments.extend((!saved.regions.is_empty()).then(|| "--global".into()));
+        } else if name == WRITER {
+            let all = std::env::vars_os();
+            let all = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
+            preset.environment = all.filter(|(name, _)| name.starts_with(MYSQL_ACCOUNT)).collect();
+        }
+        Ok(preset)
+    }
+
+    fn launch(&self, name: &str, spawn: Spawn<'_>) -> anyhow::Result<()> {
+        holds::launch(&self.layout, own_name(name), spawn)
     }
 }

@@ -1,8 +1,9 @@
 //! A whole cluster on one machine, each service in its own process. `README.md` has the rules.
 //!
-//! Reading order: `directory` (files and saved options), `members` (the processes), `supervisor` (their parent), `up`
-//! (from a directory to a ready cluster), `operations` (the other commands), `development` (the agent's view).
+//! Reading order: `directory` (files and saved options), `members` (the processes), `clusters` (requests to the control plane), `supervisor`
+//! (the services' parent), `up` (from a directory to a ready cluster), `operations` (the other commands), `development` (the agent's view).
 
+mod clusters;
 mod development;
 mod directory;
 mod members;
@@ -18,6 +19,8 @@ pub use directory::saved::Saved;
 pub use members::credentials::join;
 pub use operations::environment::environment;
 pub use operations::faults::{Fault, kill, wipe};
+#[doc(hidden)]
+pub use operations::inspect::writer_dir;
 pub use operations::inspect::{describe, examine};
 pub use operations::recover::with_nodes;
 pub use operations::replicas::{add_replica, remove_replica};

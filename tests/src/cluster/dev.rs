@@ -127,8 +127,10 @@ impl Cluster {
                 };
                 ensure!(line == expected, "ready line is `{line}`, expected `{expected}`");
                 self.up = Some(child);
-                let endpoint = self.writer()?["endpoint"].as_str().context("endpoint")?.to_owned();
-                self.port = port_of(&endpoint)?;
+                let writer = self
+                    .writer()
+                    .or_else(|_| anyhow::Ok(self.status()?["instances"][0].clone()))?;
+                self.port = port_of(writer["endpoint"].as_str().context("endpoint")?)?;
                 Ok(())
             }
             Err(_) => {
@@ -137,6 +139,15 @@ impl Cluster {
                 bail!("the cluster did not get ready; dev up said:\n{said}\n{}", self.logs())
             }
         }
+    }
+
+    /// Gives `dev up` another `--port` from its next start on.
+    ///
+    /// # Errors
+    /// When no port is free.
+    pub fn move_to_other_ports(&mut self) -> Result<()> {
+        self.writer_port = free_port_pairs(1)?;
+        Ok(())
     }
 
     /// Gives `dev up` more arguments from its next start on.
@@ -282,6 +293,25 @@ impl Cluster {
     /// As [`Cluster::sixfold`].
     pub fn kill(&self, name: &str, signal: &str) -> Result<()> {
         self.sixfold(&["dev", "kill", name, "--signal", signal]).map(drop)
+    }
+
+    /// Tells the agent to leave an instance down when its daemon ends, until [`Cluster::start`].
+    ///
+    /// # Errors
+    /// When the cluster's directory cannot be written.
+    pub fn hold(&self, name: &str) -> Result<()> {
+        Ok(std::fs::write(self.data_dir().join(format!("run/{name}.held")), "")?)
+    }
+
+    /// Kills only an instance's daemon, which stays down until [`Cluster::start`].
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn kill_daemon(&self, name: &str) -> Result<()> {
+        let daemon = self.pid(name)?;
+        self.hold(name)?;
+        signal(daemon, libc::SIGKILL);
+        self.wait_until("the daemon is seen dead", |_| self.pid(name).is_err()).map(drop)
     }
 
     /// `sixfold dev start NAME --no-wait`.

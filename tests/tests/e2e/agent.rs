@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use postgres::types::FromSqlOwned;
 use postgres::{Client, NoTls};
 use serde_json::Value;
-use tests::cluster::PATIENCE;
+use tests::cluster::{PATIENCE, signal};
 use tests::{Cluster, Options};
 
 /// User, password and database; none of them is a plain word.
@@ -130,6 +130,43 @@ fn a_cluster_outlives_its_agent_and_the_control_plane_pauses_wakes_and_is_delete
     Ok(())
 }
 
+#[test]
+fn main_is_an_ordinary_cluster_and_dev_up_changes_only_what_it_is_told() -> Result<()> {
+    let mut dev = Cluster::up(Options::default())?;
+    let writer = endpoint(&run(&dev, "show main", &[])?, "writer")?;
+    dev.connect()?.batch_execute("create table t as select 7 as n")?;
+    let main = run(&dev, "modify main --set work_mem=8MB", &[])?;
+    ensure!(main["instances"][0]["pending_reboot"] == false, "{main:#}");
+    expect(writer, TRUSTED, "show work_mem", "8MB".to_owned())?;
+
+    // Only `dev kill` keeps an instance down.
+    let daemon = dev.pid("writer")?;
+    signal(daemon, libc::SIGKILL);
+    dev.wait_until("it is restarted", |_| dev.pid("writer").is_ok_and(|pid| pid != daemon))?;
+    until(&dev, "main", "it is back", all_available)?;
+
+    dev.sixfold(&["replica", "add"])?;
+    dev.sixfold(&["failover", "main"])?;
+    run(&dev, "remove-instance main writer", &[])?;
+    dev.down()?;
+    let failed =
+        dev.try_sixfold(&["dev", "up", "--set=work_mem=plenty", "--set=no_such_name=1"])?;
+    let said = String::from_utf8_lossy(&failed.stderr);
+    ensure!(!failed.status.success() && said.contains("does not keep"), "{said}");
+
+    dev.move_to_other_ports()?;
+    dev.resume()?;
+    let main = until(&dev, "main", "it resumes", all_available)?;
+    let instances = main["instances"].as_array().context("instances")?;
+    ensure!(instances.len() == 1 && instances[0]["name"] == "local-2", "{main:#}");
+    let reader = endpoint(&main, "reader")?;
+    ensure!(reader.to_string() == format!("127.0.0.1:{}", dev.reader_port()), "{main:#}");
+    expect(reader, TRUSTED, "select n || current_setting('work_mem') from t", "78MB".to_owned())?;
+    crate::tour::check_agreement(|words| {
+        Ok(serde_json::from_slice(&dev.try_sixfold(&[words, &["--json"]].concat())?.stdout)?)
+    })
+}
+
 fn shop_instance(dev: &Cluster) -> Result<SocketAddr> {
     let shop = run(dev, "show shop", &[])?;
     Ok(named(&shop["instances"], "shop-1")?["address"].as_str().context("an address")?.parse()?)
@@ -144,17 +181,17 @@ mod full {
     fn main_gets_a_replica_an_endpoint_and_parameters_and_is_rebooted_and_stopped() -> Result<()> {
         let mut dev = Cluster::up(Options::default())?;
         dev.connect()?.batch_execute("create table t as select 7 as n")?;
-        run(&dev, "add-instance main replica-1", &[])?;
-        let main = run(&dev, "set-endpoint main reports --members replica-1", &[])?;
+        run(&dev, "add-instance main more", &[])?;
+        let main = run(&dev, "set-endpoint main reports --members more", &[])?;
         let (writer, reports) = (endpoint(&main, "writer")?, endpoint(&main, "reports")?);
         expect(reports, TRUSTED, "select n from t where pg_is_in_recovery()", 7)?;
-        run(&dev, "set-endpoint main reports --exclude replica-1", &[])?;
+        run(&dev, "set-endpoint main reports --exclude more", &[])?;
         expect(reports, TRUSTED, IS_REPLICA, false)?;
 
         run(&dev, "modify main --set max_connections=77", &[])?;
         until(&dev, "main", "a reboot is due", |it| it["instances"][0]["pending_reboot"] == true)?;
         let main = run(&dev, "reboot main writer", &[])?;
-        ensure!(named(&main["instances"], "writer")?["role"] == "writer", "{main:#}");
+        ensure!(named(&main["instances"], "local-1")?["role"] == "writer", "{main:#}");
         expect(writer, TRUSTED, "show max_connections", "77".to_owned())?;
 
         run(&dev, "stop main", &[])?;
@@ -164,20 +201,18 @@ mod full {
 
         // The released commands show in the model, and `dev up` resumes all of it.
         dev.sixfold(&["replica", "add"])?;
-        until(&dev, "main", "it is listed", |it| {
-            named(&it["instances"], "main-replica-1").is_ok()
-        })?;
+        until(&dev, "main", "it is listed", |it| named(&it["instances"], "local-2").is_ok())?;
         dev.sixfold(&["replica", "remove", "replica-1"])?;
         run(&dev, "stop main", &[])?;
         dev.down()?;
         dev.resume()?;
         until(&dev, "main", "it resumes", all_available)?;
         expect(endpoint(&main, "reader")?, TRUSTED, IS_REPLICA, true)?;
-        run(&dev, "remove-instance main replica-1", &[])?;
-        for refused in [&["delete", "main", "--yes"][..], &["remove-instance", "main", "writer"]] {
-            let output = dev.try_sixfold(&[&["cluster"], refused].concat())?;
-            ensure!(String::from_utf8_lossy(&output.stderr).contains("dev up"), "{output:?}");
-        }
+        run(&dev, "remove-instance main more", &[])?;
+        dev.sixfold(&["cluster", "delete", "main", "--yes"])?;
+        dev.down()?;
+        dev.resume()?;
+        expect(writer, TRUSTED, "select to_regclass('t') is null", true)?;
         Ok(())
     }
 

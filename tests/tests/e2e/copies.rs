@@ -158,13 +158,8 @@ fn a_copy_killed_in_the_middle_leaves_nothing_and_works_the_next_time() -> Resul
 
     // Only the daemon dies: the backend waits, and either succeeds or says that it has not.
     let copying = start_copy(&cluster)?;
-    let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
-    signal(u32::try_from(daemon)?, libc::SIGKILL);
-    let begun = Instant::now();
-    while !cluster.try_sixfold(&["dev", "start", "writer", "--no-wait"])?.status.success() {
-        ensure!(begun.elapsed() < PATIENCE, "the daemon does not start again");
-        std::thread::sleep(Duration::from_millis(50)); // it has not quite gone yet
-    }
+    cluster.kill_daemon("writer")?;
+    cluster.start("writer")?;
     if copying.join().expect("no panic").is_err() {
         cluster
             .connect_when_ready()?

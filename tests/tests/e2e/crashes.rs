@@ -93,13 +93,11 @@ fn a_daemon_killed_under_a_living_postgres_comes_back_and_sessions_survive() -> 
     let ledger = Ledger::start(cluster.port(), 0, 4);
     for _ in 0..3 {
         ledger.wait_for_progress(50, PATIENCE)?;
-        let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
-        signal(u32::try_from(daemon)?, libc::SIGKILL);
+        cluster.kill_daemon("writer")?;
         std::thread::sleep(Duration::from_millis(300));
         let stuck = ledger.acknowledged();
         std::thread::sleep(Duration::from_millis(700));
         ensure!(ledger.acknowledged() <= stuck + 4, "commits went on without the daemon");
-        cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
         cluster.start("writer")?;
     }
     ledger.wait_for_progress(50, PATIENCE)?;
@@ -198,8 +196,7 @@ fn a_replica_that_took_over_writes_on_when_its_daemon_alone_dies() -> Result<()>
     })?;
     let mut session = connect_to(port)?;
     session.batch_execute("create table kept(n int); create temp table mine as select 42 n")?;
-    signal(cluster.pid("replica-1")?, libc::SIGKILL);
-    cluster.wait_until("the daemon is seen dead", |_| cluster.pid("replica-1").is_err())?;
+    cluster.kill_daemon("replica-1")?;
     cluster.start("replica-1")?;
     session.batch_execute("insert into kept select n from mine")?;
     let kept: i32 = cluster.connect_when_ready()?.query_one("select n from kept", &[])?.get(0);

@@ -172,14 +172,13 @@ fn a_writer_whose_daemon_dies_while_it_makes_way_writes_on_if_the_other_does_not
     let mut client = cluster.connect()?;
     client.batch_execute("create table kept(n int)")?;
     client.batch_execute("begin; insert into kept values (1)")?;
-    let (daemon, before) = (cluster.pid("writer")?, epoch(&cluster)?);
+    let before = epoch(&cluster)?;
     std::thread::scope(|scope| -> Result<()> {
         let order = scope.spawn(|| cluster.try_sixfold(&["failover", "--target", "replica-1"]));
         let mut other = connect_to(ports["writer"])?;
         refuses_writes(&mut other)?;
         cluster.kill("replica-1", "STOP")?;
-        signal(daemon, libc::SIGKILL);
-        cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
+        cluster.kill_daemon("writer")?;
         cluster.start("writer")?;
         cluster.wait_until("it is back", |status| {
             is(status, "writer", "writer") && status["volume"]["epoch"].as_u64() > Some(before)
@@ -267,7 +266,7 @@ fn a_writer_whose_daemon_alone_is_dead_answers_nobody_once_another_writes() -> R
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
     let ports = all_ready(&cluster, 2)?;
     let session = connect_to(ports["writer"])?;
-    signal(cluster.pid("writer")?, libc::SIGKILL);
+    cluster.kill_daemon("writer")?;
     let next = successor(&cluster, "writer")?;
     connect_to(ports[&next])?.batch_execute("create table news ()")?;
     let question = Question::ask(session);
@@ -378,7 +377,7 @@ fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> R
     ledger.wait_for_progress(100, PATIENCE)?;
     ledger.stop().verify(&mut cluster.connect()?)?;
 
-    // A daemon that is killed as well has nobody to start it.
+    // A daemon that `dev kill` has killed as well stays down.
     cluster.kill("writer", "KILL")?;
     cluster
         .wait_until("the control plane knows", |status| status["volume"]["state"] == "no writer")?;

@@ -91,6 +91,7 @@ fn a_server_that_was_silent_when_its_daemon_died_answers_with_the_next_one() -> 
         session = asked.join().expect("no panic").0;
         ensure!(started.elapsed() < PATIENCE, "PostgreSQL goes on answering\n{}", cluster.logs());
     };
+    cluster.hold("writer")?;
     signal(daemon, libc::SIGKILL);
     witnesses.iter().try_for_each(|name| cluster.kill(name, "CONT"))?;
     cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
@@ -110,6 +111,7 @@ fn a_server_whose_daemon_is_gone_refuses_clients_and_ends_when_it_is_told_to_qui
     let slow_backend: i32 = slow.query_one("select pg_backend_pid()", &[])?.get(0);
     ["a1", "b1", "c1"].iter().try_for_each(|node| cluster.kill(node, "STOP"))?;
     let stalled = std::thread::spawn(move || committing.batch_execute("create table never ()"));
+    cluster.hold("writer")?;
     signal(daemon, libc::SIGKILL);
     // The shutdown waits for this backend, so the next connection arrives in the middle of it.
     signal(slow_backend.cast_unsigned(), libc::SIGSTOP);

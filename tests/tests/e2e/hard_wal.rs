@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use postgres::Client;
-use tests::cluster::{PATIENCE, connect_to, signal};
+use tests::cluster::{PATIENCE, connect_to};
 use tests::hard::{change_host, column, lose_host, pairs, reopen, run, same, sound, value};
 use tests::{Cluster, Options, Shared};
 
@@ -132,8 +132,7 @@ fn a_daemon_that_dies_beside_a_page_s_end_ships_on_from_there() -> Result<()> {
     run(&mut client, "create table if not exists ends(n bigserial)")?;
     for (unit, offset) in [(PAGE, 0), (PAGE, -8), (PAGE, 32), (SEGMENT, 0)] {
         commit_ending_at(&mut client, unit, offset)?;
-        let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
-        signal(u32::try_from(daemon)?, libc::SIGKILL);
+        cluster.kill_daemon("writer")?;
         let port = cluster.port();
         let waiting = std::thread::spawn(move || -> Result<()> {
             run(&mut connect_to(port)?, "insert into ends default values")

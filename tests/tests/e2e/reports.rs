@@ -214,7 +214,6 @@ fn a_report_outlasts_a_gigabyte_of_wal_and_a_failover_and_its_replica_catches_up
 #[test]
 fn a_hold_that_must_end_costs_only_the_queries_in_the_way_and_tells_them_why() -> Result<()> {
     let (cluster, mut writer) = up(&[], &[])?;
-    // An instance of `dev up` would take new parameters only at a reboot.
     let waits = "--set=max_standby_streaming_delay=-1";
     cluster.sixfold(&["cluster", "add-instance", "main", "reports", waits])?;
     let mut bystander = session(&cluster, "reports", &mut writer)?;
@@ -285,7 +284,7 @@ fn doctor_and_status_say_that_a_starting_replica_waits_for_subtransactions() -> 
     };
     cluster.wait_until("the replica says why it waits", is_explained)?;
     let text = cluster.sixfold(&["status"])?;
-    ensure!(text.contains("replica-1 is still starting: it waits for a transaction"), "{text}");
+    ensure!(text.contains("local-2 is still starting: it waits for a transaction"), "{text}");
     let found = findings(&cluster)?;
     let says =
         |field: &str, part: &str| found[0][field].as_str().is_some_and(|text| text.contains(part));

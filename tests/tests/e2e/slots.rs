@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use postgres::Client;
-use tests::cluster::{PATIENCE, connect_to, signal};
+use tests::cluster::{PATIENCE, connect_to};
 use tests::following::{catch_up, port_of};
 use tests::hard::{column, directory_for_postgres, lose_host, reopen, run, same, value};
 use tests::metrics::writer_metric;
@@ -109,9 +109,7 @@ fn slots_send_the_same_on_a_new_host_while_a_zone_is_lost() -> Result<()> {
     let cluster = logical(&[])?;
     let expected = prepare_backlog(cluster.port())?;
     // A daemon that starts beside the running server goes on holding the log.
-    let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
-    signal(u32::try_from(daemon)?, libc::SIGKILL);
-    cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
+    cluster.kill_daemon("writer")?;
     cluster.start("writer")?;
     run(&mut cluster.connect_when_ready()?, "checkpoint")?;
     // So does a clean restart.

@@ -1,11 +1,13 @@
 //! The README's tour works when it is pasted as one block, and the commands in it return only after their effect.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
 use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary};
 use tests::following::is_ready;
 use tests::tools::pg_bin;
@@ -80,6 +82,42 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
     }
     let counts = printed.lines().filter(|line| line.trim() == "1000").count();
     ensure!(counts == 2, "the reader endpoint and the copy should have 1000 rows:\n{printed}");
+    eventually(|| {
+        check_agreement(|words| {
+            let mut sixfold = network.command(HOST, sixfold_binary());
+            let output = sixfold.args(words).arg("--json").current_dir(checkout).output()?;
+            serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))
+        })
+    })
+}
+
+/// Checks that `status`, `cluster show`, `host list` and `doctor` say the same of a healthy `main`.
+pub(crate) fn check_agreement(run: impl Fn(&[&str]) -> Result<Value>) -> Result<()> {
+    let (status, shown) = (run(&["status", "main"])?, run(&["cluster", "show", "main"])?);
+    let rows = |of: &Value, fields: [&str; 3], state: &str| -> Result<BTreeSet<[String; 3]>> {
+        let instances = of["instances"].as_array().context("instances")?;
+        ensure!(instances.iter().all(|instance| instance["state"] == state), "{of:#}");
+        Ok(instances.iter().map(|one| fields.map(|field| one[field].to_string())).collect())
+    };
+    let instances = rows(&shown, ["name", "role", "address"], "available")?;
+    let of_status = rows(&status, ["instance_name", "role", "endpoint"], "ready")?;
+    ensure!(of_status == instances, "{of_status:?} and {instances:?}");
+    for endpoint in &shown["endpoints"].as_array().context("endpoints")?[..2] {
+        let name = endpoint["name"].as_str().context("a name")?;
+        ensure!(status["endpoints"][name] == endpoint["addresses"][0], "{status:#} {shown:#}");
+    }
+    let host = &run(&["host", "list"])?["hosts"][0];
+    ensure!(host["state"] == "up", "{host:#}");
+    for [name, role, _] in &instances {
+        let lists = |field: &str| host[field].to_string().contains(name);
+        ensure!(lists("instances") && lists("writers") == role.contains("writer"), "{host:#}");
+    }
+    let doctor = run(&["doctor"])?;
+    let findings = doctor["findings"].as_array().context("findings")?;
+    let about = ["clusters", "services"].map(Value::from);
+    let mut findings =
+        findings.iter().filter(|finding| about.contains(&finding["check"])).peekable();
+    ensure!(findings.peek().is_some() && findings.all(|it| it["level"] == "ok"), "{doctor:#}");
     Ok(())
 }
 

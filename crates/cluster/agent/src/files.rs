@@ -92,6 +92,13 @@ impl Files {
         Ok(durable::remove_file(&self.path(process))?)
     }
 
+    /// The agent's copies of the records that concern its host.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clusters(&self) -> Vec<DbCluster> {
+        self.host().clusters
+    }
+
     pub(crate) fn host(&self) -> Host {
         read(&self.dir.join("host.json")).unwrap_or_default()
     }

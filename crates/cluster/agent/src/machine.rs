@@ -58,9 +58,7 @@ impl Instance {
     #[must_use]
     pub fn new(cluster: &DbCluster, record: &DbInstance) -> Instance {
         let mut own = record.clone();
-        if !cluster.external {
-            CLUSTER_ID.set(&mut own.annotations, Some(cluster.id));
-        }
+        CLUSTER_ID.set(&mut own.annotations, Some(cluster.id));
         DEFERRED_NAMES.set(&mut own.annotations, Some(deferred(cluster, record)));
         let parameters = cluster.parameters_of(record);
         let given = |name| record.parameters.get(name).or(cluster.parameters.get(name));
@@ -107,7 +105,7 @@ impl Instance {
         })
     }
 
-    /// Its cluster's id, unless `sixfold dev up` runs that cluster.
+    /// Its cluster's id, unless an earlier release has stored it without.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         CLUSTER_ID.get(&self.record.annotations)
@@ -142,7 +140,7 @@ impl std::error::Error for NotInForce {}
 
 /// A host. Each instance has a thread of its own, so these may block. All of them may be repeated.
 pub trait Machine: Send + Sync {
-    /// What the host offers now, and the cluster of `sixfold dev up` if it runs one.
+    /// What the host offers now. The second value is `None`; the control plane refuses any other.
     ///
     /// # Errors
     /// When that cannot be read.
@@ -162,6 +160,12 @@ pub trait Machine: Send + Sync {
 
     /// The process id of the instance's daemon, even if an earlier agent started it.
     fn find(&self, instance: &Instance) -> Option<u32>;
+
+    /// Whether the agent is to leave the daemon down. [`Machine::stop`] ends that.
+    #[doc(hidden)]
+    fn is_held(&self, _instance: &Instance) -> bool {
+        false
+    }
 
     /// Starts the daemon.
     ///

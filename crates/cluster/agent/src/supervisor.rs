@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use registry::sizes::Size;
 use registry::start_failures::{Cause, StartFailure};
-use registry::{InstanceAction, InstanceReport, Parameters, ParametersReport};
+use registry::{InstanceAction, InstanceReport, ParametersReport};
 
 use crate::{Files, Instance, Machine, NotInForce, Started};
 
@@ -58,6 +58,17 @@ impl Failures {
     }
 }
 
+fn start_failure(instance: &Instance, cause: Cause, detail: String) -> StartFailure {
+    let record = &instance.record;
+    StartFailure {
+        id: record.id,
+        address: record.listener.address,
+        slot: record.slot,
+        cause,
+        detail,
+    }
+}
+
 /// Supervises the instance with one daemon name.
 pub struct Supervisor<'a> {
     machine: &'a dyn Machine,
@@ -73,6 +84,8 @@ pub struct Supervisor<'a> {
     is_stopped: bool,
     /// Of the daemon, and of starting and stopping it.
     failures: Failures,
+    /// Set while the daemon is left down on request (rule H4).
+    held: Option<StartFailure>,
     /// Of SQL.
     refusals: Failures,
     /// Why some of the wanted parameters are not in force, and when that was found.
@@ -94,6 +107,7 @@ impl<'a> Supervisor<'a> {
             pausing_since: None,
             is_stopped: false,
             failures: Failures::default(),
+            held: None,
             refusals: Failures::default(),
             not_in_force: None,
             report: InstanceReport::default(),
@@ -106,11 +120,11 @@ impl<'a> Supervisor<'a> {
         &self.report
     }
 
-    /// What to tell it about an instance that keeps failing.
+    /// What to tell it about an instance that keeps failing, or is left down.
     #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Option<&StartFailure> {
-        self.failures.diagnosis.as_ref().map(|(failure, _)| failure)
+        self.held.as_ref().or(self.failures.diagnosis.as_ref().map(|(failure, _)| failure))
     }
 
     /// What to tell it about the instance's parameters, once it has been started.
@@ -154,19 +168,25 @@ impl<'a> Supervisor<'a> {
     fn diagnose(&mut self, instance: &Instance) {
         let Failures { count, diagnosis, .. } = &mut self.failures;
         let is_known = diagnosis.as_ref().is_some_and(|(_, found_at)| found_at == count);
-        if *count < FAILURES_REPORTED || is_known || instance.record.listener.external {
+        if *count < FAILURES_REPORTED || is_known {
             return;
         }
         let (cause, detail) =
             self.machine.obstacle(instance).unwrap_or((Cause::Other, String::new()));
-        let (id, address, slot) =
-            (instance.record.id, instance.record.listener.address, instance.record.slot);
-        *diagnosis = Some((StartFailure { id, address, slot, cause, detail }, *count));
+        *diagnosis = Some((start_failure(instance, cause, detail), *count));
     }
 
     fn observe(&mut self, instance: &Instance) {
         let pid = self.machine.find(instance);
-        if pid.is_none() {
+        let is_held = pid.is_none() && self.machine.is_held(instance);
+        self.held = is_held.then(|| {
+            let name = &instance.record.name;
+            let detail = format!("it is not running; start it with `sixfold dev start {name}`");
+            start_failure(instance, Cause::Held, detail)
+        });
+        if is_held {
+            self.failures = Failures::default();
+        } else if pid.is_none() {
             self.diagnose(instance);
         }
         let with_cause =
@@ -176,14 +196,6 @@ impl<'a> Supervisor<'a> {
             };
         let problem = self.failures.problem().map(with_cause);
         let running = self.started.as_ref().filter(|_| pid.is_some());
-        let is_killed = instance.record.listener.external
-            && pid.is_none()
-            && self.started.as_ref().is_some_and(|started| {
-                started.stopped.is_none()
-                    && started.instance.record.reboots == instance.record.reboots
-            });
-        let killed =
-            || format!("it is not running; start it with `sixfold dev start {}`", self.process);
         self.report = InstanceReport {
             id: instance.record.id,
             pid,
@@ -198,7 +210,7 @@ impl<'a> Supervisor<'a> {
             }),
             forwards_writes: running.is_some_and(|started| started.instance.forwards_writes),
             has_clients: instance.auto_pause && pid.is_some() && self.machine.has_clients(instance),
-            problem: problem.or_else(|| is_killed.then(killed)),
+            problem: problem.or_else(|| Some(self.held.as_ref()?.detail.clone())),
             master_problem: self.refusals.problem(),
             master_applied: self.report.master_applied,
             removed: self.report.removed,
@@ -231,8 +243,7 @@ impl<'a> Supervisor<'a> {
             InstanceAction::Pause | InstanceAction::Stop => {
                 self.stop(instance, pid)?;
                 self.failures = Failures::default();
-                // `sixfold dev start` may start an external one.
-                return Ok(instance.record.listener.external.then_some(WATCH_EVERY));
+                return Ok(None);
             }
             InstanceAction::Wait => {}
             InstanceAction::Run | InstanceAction::SetUp => {
@@ -266,18 +277,11 @@ impl<'a> Supervisor<'a> {
 
     /// Notes a daemon that has appeared or gone by itself.
     fn note(&mut self, instance: &Instance, pid: Option<u32>, now: Instant) -> anyhow::Result<()> {
-        let is_external = instance.record.listener.external;
-        if self.started.is_none() && (is_external || pid.is_some()) {
-            let mut found = instance.clone();
-            if is_external {
-                // `sixfold dev up` has started it, whatever the record says.
-                (found.parameters, found.record.reboots) = (Parameters::new(), 0);
-                found.forwards_writes = false;
-            }
-            self.save_start(found)?;
+        if self.started.is_none() && pid.is_some() {
+            self.save_start(instance.clone())?;
         }
         if pid.is_none() {
-            if self.running_since.take().is_some() && !is_external {
+            if self.running_since.take().is_some() && !self.machine.is_held(instance) {
                 self.failures.add(&self.process, self.machine.last_error(instance), now);
             }
             return Ok(());
@@ -293,14 +297,12 @@ impl<'a> Supervisor<'a> {
     fn run(&mut self, instance: &Instance, pid: Option<u32>, now: Instant) -> anyhow::Result<bool> {
         let is_due = self.started.as_ref().is_some_and(|started| {
             let (before, after) = (&started.instance.record, &instance.record);
-            let has_moved = before.listener != after.listener && !after.listener.external;
             started.stopped.is_some()
                 || before.reboots != after.reboots
-                || has_moved
+                || before.listener != after.listener
                 || started.instance.cluster != instance.cluster
         });
-        // What `sixfold dev kill` has killed stays down.
-        if !is_due && (pid.is_some() || instance.record.listener.external) {
+        if !is_due && (pid.is_some() || self.machine.is_held(instance)) {
             return Ok(pid.is_some());
         }
         if is_due {
@@ -376,12 +378,10 @@ impl<'a> Supervisor<'a> {
 
     fn remove(&mut self) -> anyhow::Result<()> {
         let Some(Started { instance, .. }) = &self.started else { return Ok(()) };
-        if !instance.record.listener.external {
-            self.running_since = None;
-            self.machine.stop(instance)?;
-            self.machine.remove(instance)?;
-            tracing::info!(instance = self.process, cluster = instance.cluster, "removed");
-        }
+        self.running_since = None;
+        self.machine.stop(instance)?;
+        self.machine.remove(instance)?;
+        tracing::info!(instance = self.process, cluster = instance.cluster, "removed");
         self.files.forget(&self.process)?;
         self.started = None;
         Ok(())

@@ -151,7 +151,7 @@ impl Agent {
     fn keep_router(&self, host: &Host) -> anyhow::Result<()> {
         let endpoints = host.clusters.iter().flat_map(|cluster| &cluster.endpoints);
         let mut listeners = endpoints.flat_map(|endpoint| &endpoint.listeners);
-        let is_needed = listeners.any(|listener| listener.host == self.name && !listener.external);
+        let is_needed = listeners.any(|listener| listener.host == self.name);
         if is_needed { self.machine.keep_router() } else { Ok(()) }
     }
 
@@ -159,13 +159,9 @@ impl Agent {
     fn register(&self, following: &mut Following) -> anyhow::Result<()> {
         let (host, external) = self.machine.describe()?;
         let known = &following.host.clusters;
-        let is_shown = external.as_ref().is_none_or(|it| known.iter().any(|of| of.name == it.name));
-        let is_same = |last: &HostRegistration| last.host == host && last.external == external;
+        let is_same = |last: &HostRegistration| last.host == host;
         let resources = self.machine.resources();
-        if is_shown
-            && resources == following.resources
-            && following.registered.as_ref().is_some_and(is_same)
-        {
+        if resources == following.resources && following.registered.as_ref().is_some_and(is_same) {
             return Ok(());
         }
         let installation = following.host.installation.as_ref().and_then(|id| id.parse().ok());

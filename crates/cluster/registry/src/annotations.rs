@@ -95,6 +95,10 @@ pub const SIZE: Annotation<Size> = size("sixfold.instance_size");
 pub const LAST_MOVE: Annotation<String> = plain("sixfold.last_move");
 /// Where it has failed to start since it was last ready; the type is in `control`.
 pub const FAILED_PLACES: Annotation<Value> = json("sixfold.failed_places");
+/// A second name that requests may use for it.
+pub const ALIAS: Annotation<String> = plain("sixfold.alias");
+/// Only in a status: its agent has been told to leave it down.
+pub const HELD: Annotation<bool> = plain("sixfold.held");
 
 // Only in an agent's copy of an instance.
 

@@ -173,6 +173,12 @@ pub enum ClusterChange {
         /// Its new name.
         to: String,
     },
+    /// Moves an endpoint to an address that the caller has chosen. The writer endpoint's port becomes the cluster's.
+    #[doc(hidden)]
+    PlaceEndpoint { name: String, listener: Listener },
+    /// Adds an instance with this daemon name, unless the cluster has one. With a listener, it runs or moves there.
+    #[doc(hidden)]
+    PlaceInstance { process: String, spec: InstanceSpec, listener: Option<Listener> },
 }
 
 /// Changes of one cluster, applied together.
@@ -234,7 +240,7 @@ pub struct DbCluster {
     pub secondary: bool,
     /// Where it is in its life.
     pub phase: ClusterPhase,
-    /// Its first instances and writer endpoint belong to `sixfold dev up`.
+    /// An earlier release's `sixfold dev up` wrote this record. Agents leave it alone until `dev up` has converted it.
     pub external: bool,
     /// In the order of their creation.
     pub instances: Vec<DbInstance>,
@@ -275,7 +281,7 @@ pub struct Listener {
     pub host: String,
     /// Where clients connect.
     pub address: SocketAddr,
-    /// The process belongs to `sixfold dev up`, not to the host's agent.
+    /// Only in a record that is [`DbCluster::external`].
     #[serde(default)]
     pub external: bool,
 }
@@ -314,7 +320,7 @@ pub struct DbEndpoint {
     pub name: String,
     /// Its instances.
     pub target: EndpointTarget,
-    /// One per zone, on different hosts; never empty. In a [`ClusterStatus`], those on responsive hosts come first.
+    /// Usually one per zone, on different hosts; never empty. In a [`ClusterStatus`], those on responsive hosts come first.
     pub listeners: Vec<Listener>,
     /// The caller's text.
     pub annotations: Parameters,
@@ -407,10 +413,10 @@ pub struct InstanceStatus {
 }
 
 impl DbInstance {
-    /// Whether this is its name. An instance of `sixfold dev up` also goes by its daemon's.
+    /// Whether this is its name, or its alias.
     #[must_use]
     pub fn is_called(&self, name: &str) -> bool {
-        self.name == name || self.listener.external && self.process == name
+        self.name == name || annotations::ALIAS.text(&self.annotations) == Some(name)
     }
 }
 

@@ -24,7 +24,7 @@ pub struct HostSpec {
     pub addresses: Vec<AddressBlock>,
     /// The engines that are installed.
     pub engines: Vec<EngineVersion>,
-    /// Process names that `sixfold dev up` uses itself.
+    /// Names that the control plane must not choose for a daemon.
     #[serde(default)]
     pub reserved: Vec<String>,
 }
@@ -39,7 +39,7 @@ pub struct HostStatus {
     pub seen_ms_ago: Option<u64>,
 }
 
-/// The cluster whose processes `sixfold dev up` starts itself.
+/// The cluster whose processes `sixfold dev up` started itself up to release 0.3.0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalCluster {
     /// Its volume.
@@ -62,7 +62,7 @@ pub struct HostRegistration {
     /// Its copies of records, for a control store that was rebuilt or restored from a backup.
     #[serde(default)]
     pub clusters: Vec<DbCluster>,
-    /// In a development cluster.
+    /// Refused: only the agent of a development cluster of release 0.3.0 or earlier sends one.
     #[serde(default)]
     pub external: Option<ExternalCluster>,
 }

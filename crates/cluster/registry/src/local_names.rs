@@ -1,4 +1,4 @@
-//! The names of the instances that `sixfold dev up` starts. Their daemons are named after their first roles, which a
+//! The names of the instances that `sixfold dev up` creates. Their daemons are named after their first roles, which a
 //! failover changes. Both names work everywhere.
 
 /// `local-1` for the daemon `writer`, `local-2` for `replica-1`, and so on.

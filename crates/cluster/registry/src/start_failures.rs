@@ -20,6 +20,8 @@ pub enum Cause {
     Server,
     /// Its directory or its log cannot be written.
     Directory,
+    /// `sixfold dev kill` has told the agent to leave it down.
+    Held,
     /// None of these, or a cause that a later version has added.
     #[serde(other)]
     Other,

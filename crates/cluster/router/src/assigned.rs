@@ -55,7 +55,7 @@ impl Arrivals {
 
 struct Listener {
     route: Route,
-    known: Known,
+    known: Arc<Known>,
     heard: Endpoints,
     arrivals: Arc<Arrivals>,
     /// A permit is taken for each open connection.
@@ -135,7 +135,12 @@ impl Listeners {
                 Wish::Readers { lag_max: Duration::MAX, or_writer: false }
             }
         });
-        let (known, capacity) = (Known::default(), self.options.clients_max() + OVER_LIMIT_MAX);
+        let (known, capacity) =
+            (Arc::<Known>::default(), self.options.clients_max() + OVER_LIMIT_MAX);
+        if self.options.global && route.target == EndpointTarget::Writer {
+            let control = Client::new(&self.config.control);
+            crate::global::follow(control, route.cluster.clone(), Arc::downgrade(&known))?;
+        }
         let accepted = Arc::new(Semaphore::new(capacity));
         let (any, is_paused) = (false.into(), route.is_paused.into());
         let arrivals = Arc::new(Arrivals { any, is_paused, urgent: self.urgent.clone() });

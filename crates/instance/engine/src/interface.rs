@@ -55,6 +55,17 @@ pub trait Engine: Sync {
     /// The major versions that this host can run.
     fn installed(&self) -> Vec<EngineVersion>;
 
+    /// The version of a new volume on this host: the `wanted` one, or else the one that a daemon would take.
+    ///
+    /// # Errors
+    /// When that is not installed.
+    #[doc(hidden)]
+    fn choose_version(&self, wanted: Option<&str>) -> Result<EngineVersion> {
+        let is_wanted = |found: &EngineVersion| wanted.is_none_or(|wanted| wanted == found.version);
+        let found = self.installed().into_iter().find(is_wanted);
+        found.ok_or_else(|| anyhow::anyhow!("{} is not installed", self.profile().title))
+    }
+
     /// Each installed server and its full release, such as `postgresql 15` and `15.18`.
     fn releases(&self) -> Vec<(String, String)>;
 

@@ -3,6 +3,7 @@
 //! DIR/dev.json          addresses and options           DIR/run/dev.lock   held by `dev up`
 //! DIR/control           the control plane's store       DIR/run/dev.sock   `dev start` asks here
 //! DIR/nodes/NAME        a storage node's disk           DIR/run/NAME.pid   number and start time
+//! DIR/agent             the agent's state               DIR/run/NAME.held  the agent leaves it down
 //! DIR/instances/NAME    an instance's cache             DIR/log/NAME.log
 //! DIR/instances/pg_hba.conf   who may log in to any of them; a pg_ident.conf beside it is used too
 //! DIR/backup            backups, unless --backup says otherwise      DIR/tls   the CA and identities
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::names::CONTROL;
+use super::names::{AGENT, CONTROL};
 
 /// The directory of a cluster.
 #[derive(Clone, Debug)]
@@ -69,6 +70,14 @@ impl Layout {
     /// The control plane's store.
     pub fn control(&self) -> PathBuf {
         self.dir.join(CONTROL)
+    }
+
+    pub(crate) fn agent(&self) -> PathBuf {
+        self.dir.join(AGENT)
+    }
+
+    pub(crate) fn audit_log(&self) -> PathBuf {
+        self.dir.join("audit.log")
     }
 
     pub(crate) fn node(&self, name: &str) -> PathBuf {

@@ -4,12 +4,12 @@
 pub(crate) const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// A third node in each zone, to move segments to.
 pub(crate) const SPARES: [&str; 3] = ["a3", "b3", "c3"];
-/// The volume of the cluster's own instances and router.
+/// The cluster that `dev up` creates, and its volume.
 pub(crate) const MAIN_VOLUME: &str = "main";
 pub(crate) const CONTROL: &str = "control";
-/// The first instance, whether or not it is the writer now.
+/// The first instance's daemon, whether or not it is the writer now.
 pub const WRITER: &str = "writer";
-/// As many read replicas as a volume can have, by name.
+/// The daemons of as many further instances as a cluster can have.
 pub(crate) const REPLICAS: [&str; 15] = [
     "replica-1",
     "replica-2",
@@ -36,3 +36,11 @@ pub(crate) const AGENT: &str = "agent";
 pub(crate) const API: &str = "api";
 /// The key file in the cluster's directory.
 pub(crate) const OWN_KEY: &str = "master.key";
+/// The host that the agent stands for.
+pub(crate) const HOST: &str = "local";
+
+/// The zone of one of `main`'s daemons. Replicas are spread, beginning beside the writer's.
+pub(crate) fn zone_of(daemon: &str) -> &'static str {
+    let at = REPLICAS.iter().position(|name| *name == daemon);
+    ["a", "b", "c"][at.map_or(0, |at| (at + 1) % 3)]
+}

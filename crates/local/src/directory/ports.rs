@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 
 use super::names::{CONTROL, REPLICAS, ROUTER, WRITER};
 use super::saved::Saved;
@@ -75,22 +75,9 @@ impl Saved {
         Ok(listener)
     }
 
-    /// Adds a read replica of this name, or of the first free one, while the others run.
-    pub(crate) fn add_replica(&mut self, name: Option<&str>) -> anyhow::Result<&'static str> {
-        let free = |name: &&str| !self.replicas.contains_key(*name);
-        let name = match name {
-            None => REPLICAS.into_iter().find(free).context(
-                "the volume already has the maximum of 15 replicas; remove one first with `sixfold replica remove NAME`",
-            )?,
-            Some(name) => {
-                let known = REPLICAS.into_iter().find(|known| *known == name);
-                let known = known.with_context(|| {
-                    format!("`{name}` is not a valid replica name; use replica-1 to replica-15")
-                })?;
-                ensure!(free(&known), "{name} already exists; omit the name to get the first unused one");
-                known
-            }
-        };
+    /// Gives a new read replica its ports, while the others run.
+    pub(crate) fn add_replica(&mut self, name: &str) -> anyhow::Result<()> {
+        self.replicas.remove(name);
         let mut next = PORTS.start + random()? % (PORTS.end - PORTS.start);
         let mut taken = BTreeSet::from([self.port, self.port.saturating_add(1)]);
         taken.extend(self.replicas.values());
@@ -101,7 +88,7 @@ impl Saved {
         let address = http.local_addr().context("a bound socket has an address")?;
         self.http.insert(name.to_owned(), address.to_string());
         drop(held);
-        Ok(name)
+        Ok(())
     }
 }
 

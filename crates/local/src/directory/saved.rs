@@ -1,6 +1,6 @@
 //! `dev.json`: what is remembered between a development cluster's runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use system::say;
 
 use super::layout::Layout;
-use super::names::{API, CONTROL, MAIN_VOLUME, NODES, OWN_BACKUP, OWN_KEY, REPLICAS, SPARES};
+use super::names::{
+    API, CONTROL, MAIN_VOLUME, NODES, OWN_BACKUP, OWN_KEY, REPLICAS, SPARES, WRITER,
+};
 use super::saved_duration::{Milliseconds, Seconds};
 
 /// Layout of the directory; another one is refused by name.
@@ -75,7 +77,7 @@ pub struct Saved {
     pub(crate) backup: Option<String>,
     #[serde(default)]
     pub(crate) backup_retention: Option<Seconds>,
-    /// The instances of `dev serve`, by name.
+    /// The clusters of `dev serve`, by their daemons' names.
     #[serde(default)]
     pub(crate) served: BTreeMap<String, Served>,
     /// Whether its processes use TLS.
@@ -86,9 +88,26 @@ pub struct Saved {
     pub(crate) secure: bool,
     /// Whether it has an API server; none until a version that has one has run.
     pub(crate) api: Option<bool>,
+    /// The id of the cluster `main`, once it has been given these options. From then on its record decides.
+    #[serde(default)]
+    pub(crate) main_id: Option<u64>,
+    #[serde(default)]
+    pub(crate) pending: Pending,
+    /// The daemon that was to be the writer when `dev up` last failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_writer: Option<String>,
 }
 
-/// An instance on another volume.
+/// The options that `dev up` was given, and with which the cluster has not started yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Pending {
+    pub(crate) settings: BTreeSet<String>,
+    pub(crate) write_forwarding: bool,
+    pub(crate) replicas: bool,
+}
+
+/// A cluster of `dev serve`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Served {
     pub(crate) volume: String,
@@ -219,6 +238,11 @@ impl Saved {
         known.into_iter()
     }
 
+    /// The daemons of the instances that `main` begins with.
+    pub(crate) fn daemons(&self) -> impl Iterator<Item = &'static str> + use<> {
+        (!self.regions.is_later()).then_some(WRITER).into_iter().chain(self.replicas())
+    }
+
     /// Its storage nodes.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &'static str> + use<> {
         let spares = if self.spares { &SPARES[..] } else { &[] };
@@ -235,7 +259,7 @@ impl Saved {
         self.group_size
     }
 
-    /// The port on which a volume takes writes, if one of the members serves it.
+    /// The port on which a volume takes writes, if `dev up` or `dev serve` has chosen one.
     pub fn port_of(&self, volume: &str) -> Option<u16> {
         let served = self.served.values().find(|served| served.volume == volume);
         served.map(|served| served.port).or((volume == MAIN_VOLUME).then_some(self.port))
@@ -254,8 +278,7 @@ impl Saved {
     /// The port of an instance's PostgreSQL.
     pub(crate) fn instance_port(&self, name: &str) -> u16 {
         let known = || self.address(name).rsplit_once(':')?.1.parse().ok();
-        let served = self.served.get(name).map(|served| served.port);
-        self.replicas.get(name).copied().or(served).or_else(known).unwrap_or(0)
+        self.replicas.get(name).copied().or_else(known).unwrap_or(0)
     }
 
     /// The name of the API server, if the cluster has one.

@@ -51,6 +51,9 @@ pub(crate) fn saved() -> Saved {
         secure: false,
         api: None,
         cluster: None,
+        main_id: None,
+        pending: Default::default(),
+        failed_writer: None,
     }
 }
 

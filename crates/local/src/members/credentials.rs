@@ -14,17 +14,17 @@ use crate::directory::saved::Saved;
 
 /// The directory of a member's identity, if the cluster has TLS.
 pub(crate) fn of(
-    member: Member,
+    member: &Member,
     layout: &Layout,
     saved: &Saved,
 ) -> anyhow::Result<Option<PathBuf>> {
-    let volume = saved.served.get(member.name).map_or(MAIN_VOLUME, |served| &served.volume);
+    let volume = member.instance.as_ref().map_or(MAIN_VOLUME, |instance| &instance.cluster);
     let (identity, user) = match member.role {
-        Role::Control | Role::Router => (member.name.to_owned(), None),
+        Role::Control | Role::Router => (member.name.clone(), None),
         Role::Agent => ("admin/agent".to_owned(), None),
         Role::Api => (IDENTITY.to_owned(), None),
         Role::Node => (format!("node/{}", member.name), None),
-        Role::Compute => (instance_identity(volume, member.name), Some("postgres")),
+        Role::Compute => (instance_identity(volume, &member.name), Some("postgres")),
     };
     saved.tls.then(|| ensure_identity(&layout.tls(), &identity, user)).transpose()
 }

@@ -1,9 +1,9 @@
-//! The processes that `dev up` starts.
+//! The processes of a development cluster.
 //!
-//! Reading order: [`member`], [`spawn`] (command lines), with [`credentials`], [`agent`] and [`api`].
+//! Reading order: [`member`], [`spawn`] (the services' command lines), with [`credentials`] and [`api`]; [`holds`].
 
-pub(crate) mod agent;
 pub(crate) mod api;
 pub(crate) mod credentials;
+pub(crate) mod holds;
 pub(crate) mod member;
 mod spawn;

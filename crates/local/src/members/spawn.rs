@@ -1,4 +1,4 @@
-//! The command that starts each member.
+//! The command that starts each service.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -8,19 +8,19 @@ use anyhow::Context as _;
 use system::processes::Process;
 
 use super::member::{Member, Role};
-use super::{agent, api, credentials};
+use super::{api, credentials};
 use crate::directory::layout::Layout;
-use crate::directory::names::CONTROL;
+use crate::directory::names::{CONTROL, HOST};
 use crate::directory::regions;
 use crate::directory::saved::Saved;
 
 impl Member {
     /// Starts it as a child of this process, its output appended to its log.
-    pub fn spawn(self, layout: &Layout, saved: &Saved) -> anyhow::Result<Process> {
-        let dir = self.dir(layout, saved);
+    pub fn spawn(&self, layout: &Layout, saved: &Saved) -> anyhow::Result<Process> {
+        let dir = &self.dir;
         // volatile: made again at every start
-        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let path = layout.log(self.name);
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let path = layout.log(&self.name);
         let log = OpenOptions::new()
             .create(true)
             .append(true)
@@ -28,19 +28,22 @@ impl Member {
             .with_context(|| format!("cannot open {}", path.display()))?;
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let mut command = Command::new(&program);
-        command.args(self.arguments(saved)).args(agent::more_arguments(self, layout, saved));
+        command.args(self.arguments(saved));
+        if self.role == Role::Agent && saved.tls {
+            command.arg("--ca").arg(layout.tls());
+        }
         if let Some(file) = saved.master_key_file(layout).filter(|_| self.role == Role::Node) {
             command.arg("--master-key-file").arg(file);
         }
         if self.role == Role::Api {
             command.args(api::arguments(layout, saved));
-        } else if self.role != Role::Router {
-            command.arg("--dir").arg(&dir);
+        } else {
+            command.arg("--dir").arg(dir);
         }
         if let Some(url) = saved.backup_url(layout).filter(|_| self.role == Role::Control) {
             command.arg(format!("--backup={url}"));
         }
-        command.env_remove("SIXFOLD_TLS").arg("--audit-log").arg(layout.dir.join("audit.log"));
+        command.env_remove("SIXFOLD_TLS").arg("--audit-log").arg(layout.audit_log());
         if let Some(identity) = credentials::of(self, layout, saved)? {
             command.arg("--tls").arg(identity);
         }
@@ -64,26 +67,22 @@ impl Member {
         }
         command.args(["--supervisor", &std::process::id().to_string()]);
         // A group of its own keeps the terminal's Ctrl-C from it: `dev up` stops it in order.
-        command.process_group(0).current_dir(&dir).stdin(Stdio::null());
+        command.process_group(0).current_dir(dir).stdin(Stdio::null());
         command.stdout(log.try_clone().context("cannot redirect output to the log")?).stderr(log);
         let child =
             command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         // The child is collected by the supervisor, which collects orphans as well.
         let process = Process::of_child(child.id())
             .with_context(|| format!("cannot find {} in /proc", self.name))?;
-        process.write_file(&layout.pid_file(self.name))?;
+        process.write_file(&layout.pid_file(&self.name))?;
         Ok(process)
     }
 
-    fn arguments(self, saved: &Saved) -> Vec<String> {
+    fn arguments(&self, saved: &Saved) -> Vec<String> {
         let mut arguments = vec![self.role.as_str().to_owned()];
         let mut flag = |name: &str, value: &str| {
             arguments.push(format!("--{name}={value}"));
         };
-        let engine = saved.served.get(self.name).map_or(saved.engine, |served| served.engine);
-        if matches!(self.role, Role::Compute | Role::Router) {
-            flag("engine", engine.profile().name);
-        }
         match self.role {
             Role::Control => {
                 flag("listen", saved.control());
@@ -97,67 +96,43 @@ impl Member {
                     flag("backup-retention", &seconds.to_flag());
                 }
             }
-            Role::Agent => return agent::arguments(saved),
-            Role::Api => flag("listen", saved.address(self.name)),
+            Role::Agent => return agent_arguments(saved),
+            Role::Api => flag("listen", &self.address),
             Role::Node => {
-                flag("name", self.name);
-                flag("listen", saved.address(self.name));
-                if let Some(address) = saved.through.get(self.name) {
+                flag("name", &self.name);
+                flag("listen", &self.address);
+                if let Some(address) = saved.through.get(&self.name) {
                     flag("advertise", address);
                 }
                 if let Some(address) = regions::through(saved, "stream", &saved.regions.name) {
                     flag("replication-advertise", address);
                 }
             }
-            Role::Compute => {
-                flag("name", self.name);
-                flag("port", &saved.instance_port(self.name).to_string());
-                flag("hba", &saved.hba().to_string_lossy());
-                if let Some(served) = saved.served.get(self.name) {
-                    flag("volume", &served.volume);
-                } else if self.is_replica() {
-                    flag("role", "replica");
-                } else if let Some(bytes) = saved.group_size {
-                    flag("group-size", &bytes.to_string());
-                }
-                if let Some(bytes) = saved.cache_size {
-                    flag("cache-size", &bytes.to_string());
-                }
-                if let Some(bytes) = saved.cache_limit.filter(|_| engine == saved.engine) {
-                    flag("cache-limit", &bytes.to_string());
-                }
-                if saved.write_forwarding && engine.profile().forwards_writes {
-                    flag("write-forwarding", "on");
-                }
-                for (name, value) in saved.locale.iter().filter(|_| engine == saved.engine) {
-                    flag(name, value);
-                }
-                for (name, value) in saved.settings.iter().filter(|_| engine == saved.engine) {
-                    flag("set", &format!("{name}={value}"));
-                }
-            }
-            Role::Router => {
-                flag("writer", &saved.endpoint());
-                flag("reader", &saved.reader_endpoint());
-            }
+            Role::Compute | Role::Router => unreachable!("the agent starts these"),
         }
         if self.role != Role::Control {
             let control = saved.through.get(CONTROL);
             flag("control", control.map_or(saved.control(), String::as_str));
-            if let Some(http) = saved.http.get(self.name) {
+            if let Some(http) = saved.http.get(&self.name) {
                 flag("http", http);
             }
         }
-        if let Some(az) = self.az() {
+        if let Some(az) = &self.zone {
             flag("az", az);
             flag("az-latency", &saved.az_latency.to_flag());
         }
-        if self.role == Role::Router {
-            arguments.push("--reader-or-writer".to_owned());
-            arguments.extend((!saved.regions.is_empty()).then(|| "--global".to_owned()));
-            let forwards = saved.tls && engine.profile().takes_client_address;
-            arguments.extend(forwards.then(|| "--forward-client-address".to_owned()));
-        }
         arguments
     }
+}
+
+/// The host has the addresses 127.H.L.x, where H and L are the bytes of the cluster's two ports, so that development clusters
+/// on one machine do not collide. 127.0.0.1 comes last: it is for the endpoints and instances that `dev up` places there.
+fn agent_arguments(saved: &Saved) -> Vec<String> {
+    let block = |port: u16| format!("127.{}.{}.0/24", port >> 8, port & 0xff);
+    let addresses = [saved.port, saved.port.saturating_add(1)].map(block).join(",");
+    let fixed = ["agent", "--dev", "--name", HOST, "--az=a,b,c", "--control", saved.control()];
+    let mut arguments: Vec<String> = fixed.map(str::to_owned).into();
+    arguments.push(format!("--addresses={addresses},127.0.0.1"));
+    arguments.extend(saved.cache_size.map(|bytes| format!("--cache-size={bytes}")));
+    arguments
 }

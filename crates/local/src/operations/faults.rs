@@ -7,15 +7,15 @@ use anyhow::{Context as _, bail};
 use compute::server::directories::remove_instance;
 use registry::Client;
 use rustix::process::Signal;
-use system::processes::{Process, signal_all, wait_gone};
+use system::processes::{signal_all, wait_gone};
 use system::say;
 
 use crate::directory::layout::Layout;
 use crate::directory::names::{CONTROL, MAIN_VOLUME};
 use crate::directory::regions::target;
 use crate::directory::saved::Saved;
-use crate::members::agent;
-use crate::members::member::{Member, Role, all, find};
+use crate::members::holds;
+use crate::members::member::{self, Member, Role, all, find};
 
 /// Stands for whoever writes.
 const PRIMARY: &str = "primary";
@@ -55,16 +55,22 @@ fn kill_member(
     let saved = layout.require()?;
     let primary = if name == PRIMARY { Some(primary(&saved)?) } else { None };
     let name = primary.as_deref().unwrap_or(name);
-    let member = find(&saved, name)?;
-    let look = || member.processes(layout, &saved);
-    if look().is_empty() {
+    let member = find(layout, &saved, name)?;
+    let look = || member.processes(layout);
+    let ends = matches!(signal, Fault::Kill | Fault::Term);
+    // Without a process, the agent may be about to start one.
+    let is_newly_held =
+        ends && member.role.is_run_by_agent() && !holds::is_held(layout, &member.name);
+    if is_newly_held {
+        holds::hold(layout, &member.name)?;
+    } else if look().is_empty() {
         bail!("{name} is not running; start it with `sixfold dev start {name}`");
     }
     let (limit, count) = match signal {
         Fault::Kill => (Some(KILLED_WITHIN), signal_all(Signal::KILL, look)?),
         Fault::Stop => (None, signal_all(Signal::STOP, look)?),
         Fault::Cont => (None, signal_all(Signal::CONT, look)?),
-        Fault::Term => (Some(STOPPED_WITHIN), terminate(member, layout, &saved)?),
+        Fault::Term => (Some(STOPPED_WITHIN), terminate(&member, layout)?),
     };
     sent(&format!("sent {} to {name} ({count} processes)", format!("{signal:?}").to_uppercase()));
     // A process's other threads work on until the one that takes the signal has had a processor.
@@ -78,7 +84,7 @@ fn kill_member(
         bail!(
             "{name} did not exit within {} s; see {}, or run `sixfold dev kill {name}`",
             limit.as_secs(),
-            layout.log(name).display()
+            layout.log(&member.name).display()
         );
     }
     Ok(())
@@ -87,14 +93,15 @@ fn kill_member(
 fn kill_region(layout: &Layout, signal: Fault, sent: impl FnOnce(&str)) -> anyhow::Result<()> {
     let saved = layout.require()?;
     let region = &saved.regions.name;
-    let of = |members: &[Member]| -> Vec<Process> {
-        members.iter().flat_map(|member| member.processes(layout, &saved)).collect()
-    };
-    let members: Vec<Member> = all(&saved).collect();
-    let look = || [of(&members), agent::children(layout, &saved)].concat();
+    let members = all(layout, &saved);
+    let look = || member::processes(layout, &members);
     let count = look().len();
     if count == 0 {
         bail!("region {region} is not running; start it with `sixfold dev start {region}`");
+    }
+    if matches!(signal, Fault::Kill | Fault::Term) {
+        let mut of_agent = members.iter().filter(|member| member.role.is_run_by_agent());
+        of_agent.try_for_each(|member| holds::hold(layout, &member.name))?;
     }
     match signal {
         Fault::Kill => signal_all(Signal::KILL, look)?,
@@ -102,10 +109,9 @@ fn kill_region(layout: &Layout, signal: Fault, sent: impl FnOnce(&str)) -> anyho
         Fault::Cont => signal_all(Signal::CONT, look)?,
         Fault::Term => {
             // The instances first, while the nodes can still take their last log.
-            let (first, _): (Vec<Member>, _) =
-                members.iter().partition(|of| of.role == Role::Compute);
-            first.iter().try_for_each(|member| terminate(*member, layout, &saved).map(drop))?;
-            wait_gone(STOPPED_WITHIN, || of(&first));
+            let instances = member::instances(layout, &saved);
+            instances.iter().try_for_each(|member| terminate(member, layout).map(drop))?;
+            wait_gone(STOPPED_WITHIN, || member::processes(layout, &instances));
             signal_all(Signal::TERM, look)?
         }
     };
@@ -120,7 +126,7 @@ fn kill_region(layout: &Layout, signal: Fault, sent: impl FnOnce(&str)) -> anyho
 }
 
 /// The instance that writes, whatever its name.
-fn primary(saved: &Saved) -> anyhow::Result<String> {
+pub(crate) fn primary(saved: &Saved) -> anyhow::Result<String> {
     let volumes =
         Client::new(saved.control()).volumes().context("cannot look up the current writer")?;
     let writer = volumes.into_iter().find(|volume| volume.name == MAIN_VOLUME);
@@ -129,13 +135,13 @@ fn primary(saved: &Saved) -> anyhow::Result<String> {
 
 /// An orderly stop: the daemon is asked, which stops its PostgreSQL. Without a daemon nothing can
 /// stop in order, so what is left is killed.
-fn terminate(member: Member, layout: &Layout, saved: &Saved) -> anyhow::Result<usize> {
+fn terminate(member: &Member, layout: &Layout) -> anyhow::Result<usize> {
     match member.process(layout) {
         Some(process) => {
             process.signal(Signal::TERM)?;
             Ok(1)
         }
-        None => signal_all(Signal::KILL, || member.processes(layout, saved)),
+        None => signal_all(Signal::KILL, || member.processes(layout)),
     }
 }
 
@@ -145,7 +151,7 @@ pub fn wipe(dir: &Path, name: &str) -> anyhow::Result<String> {
         bail!("{name} is a whole region; name one process, such as {name}/a1")
     };
     let saved = layout.require()?;
-    let member = find(&saved, name)?;
+    let member = find(layout, &saved, name)?;
     if member.role == Role::Control {
         bail!(
             "refusing to wipe {CONTROL}: its store records the volumes, epochs and members; to start over, stop the cluster and remove {}",
@@ -158,11 +164,16 @@ pub fn wipe(dir: &Path, name: &str) -> anyhow::Result<String> {
     if matches!(member.role, Role::Router | Role::Api) {
         bail!("{name} stores no data, so there is nothing to wipe");
     }
-    if !member.processes(layout, &saved).is_empty() {
+    let is_running = || !member.processes(layout).is_empty();
+    // The agent would start an instance that has exited by itself.
+    if member.role.is_run_by_agent() && !is_running() {
+        holds::hold(layout, &member.name)?;
+    }
+    if is_running() {
         bail!("{name} is running; stop it first with `sixfold dev kill {name}`");
     }
-    let dir = member.dir(layout, &saved);
-    match remove_instance(&dir) {
+    let dir = &member.dir;
+    match remove_instance(dir) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => {

@@ -29,7 +29,7 @@ pub fn with_nodes<T>(
     let Ok(_lock) = takeover::lock(layout) else {
         // `dev up` is running.
         ensure!(
-            dry_run || member::find(&saved, CONTROL)?.process(layout).is_none(),
+            dry_run || member::find(layout, &saved, CONTROL)?.process(layout).is_none(),
             "the control plane is running; stop it with `sixfold dev kill control --dir {}`, then run \
              this command again",
             layout.shell_word()
@@ -46,34 +46,32 @@ pub fn with_nodes<T>(
 
 fn start_nodes(supervisor: &mut Supervisor) -> anyhow::Result<()> {
     // A node without a store would wait for the control plane.
-    let has_store =
-        |node: &Member| supervisor.layout.node(node.name).join("identity.json").exists();
-    let nodes = member::all(&supervisor.saved).filter(|member| member.role == Role::Node);
+    let has_store = |node: &Member| node.dir.join("identity.json").exists();
+    let nodes = member::services(&supervisor.layout, &supervisor.saved)
+        .into_iter()
+        .filter(|member| member.role == Role::Node);
     let mut starting: Vec<Member> = nodes.filter(has_store).collect();
     say(&format!("starting {} storage nodes", starting.len()));
     for node in &starting {
-        supervisor.start(*node)?;
+        supervisor.start(&node.name)?;
     }
     let began = Instant::now();
     while !starting.is_empty() && began.elapsed() < NODES_UP_WITHIN {
         ensure!(signals::requests() == 0, "interrupted; nothing was changed");
         supervisor.turn()?;
-        starting.retain(|node| {
-            supervisor.end_of(node.name).is_none() && !answers(*node, &supervisor.saved)
-        });
+        starting.retain(|node| supervisor.end_of(&node.name).is_none() && !answers(node));
     }
     Ok(())
 }
 
 /// Whether the node replies to a handshake. It refuses this one, which names no cluster.
-fn answers(node: Member, saved: &Saved) -> bool {
+fn answers(node: &Member) -> bool {
     let party = Party {
         cluster: ClusterId(0),
         from: Speaker::Control,
         az: None,
         az_latency: Duration::ZERO,
     };
-    let connect =
-        |name| Client::connect(name, saved.address(node.name), &party, Duration::from_secs(1));
+    let connect = |name| Client::connect(name, &node.address, &party, Duration::from_secs(1));
     node.name.parse().is_ok_and(|name| connect(name).is_err_and(|error| error.refusal().is_some()))
 }

@@ -1,38 +1,88 @@
-//! Adds and removes read replicas while a development cluster runs.
+//! `replica add` and `replica remove`: short forms of `cluster add-instance main` and `cluster remove-instance main`, with
+//! the daemon names and ports of `dev up`.
 
-use anyhow::{Context as _, bail};
-use registry::Client;
+use std::fs::File;
 
-use super::start::wait_until_ready;
+use admin::request::Request as ClusterRequest;
+use admin::{FrontEnd, Terminal};
+use anyhow::{Context as _, bail, ensure};
+use registry::{Client, ClusterChange, ClusterStatus, DbCluster, InstanceSpec, local_names};
+
+use super::start::{process_note, wait_for_instance};
+use crate::clusters::{main, requests};
 use crate::directory::layout::Layout;
+use crate::directory::names::REPLICAS;
+use crate::directory::saved::Saved;
 use crate::supervisor::request::{Request, ask};
+
+fn find_main<'a>(saved: &Saved, all: &'a [ClusterStatus]) -> anyhow::Result<&'a ClusterStatus> {
+    main::find(saved, all)
+        .context("there is no cluster main; run `sixfold dev up` again to create it")
+}
 
 /// Adds a replica of this name, or of the first unused one. Returns a line that says so.
 pub fn add_replica(layout: &Layout, name: Option<String>, waits: bool) -> anyhow::Result<String> {
-    layout.require()?;
-    let (name, pid) = ask(layout, &Request::Add(name))?;
-    if waits {
-        wait_until_ready(layout, &name)?;
-    }
-    let port = layout.require()?.instance_port(&name);
-    Ok(format!("added {name} (process {}) on port {port}", pid.unwrap_or(0)))
+    let saved = layout.require()?;
+    ask(layout, &Request::Ping)?;
+    let control = Client::new(saved.control());
+    // Keeps two commands from choosing the same name.
+    let lock = File::open(layout.logs()).context("cannot open the cluster's directory")?;
+    lock.lock().context("cannot lock the cluster's directory")?;
+    let all = control.clusters()?;
+    let own = &find_main(&saved, &all)?.cluster;
+    let process = free_daemon(own, name.as_deref())?;
+    let one_more =
+        ClusterRequest { new_instances: vec![InstanceSpec::default()], ..Default::default() };
+    one_more.check(&FrontEnd::command(&control), own, &Terminal)?;
+    ask(layout, &Request::Add(process.to_owned()))?;
+    let saved = layout.require()?;
+    let changes = requests::place_instance(&saved, &all, own, process);
+    let added = control.change_cluster(&own.name, changes).inspect_err(|_| {
+        ask(layout, &Request::Remove(process.to_owned())).ok(); // or the next `dev up` forgets it
+    })?;
+    drop(lock);
+    let started = wait_for_instance(layout, process, waits)?;
+    let name = added.cluster.instances.last().map_or(process, |record| &record.name);
+    let port = saved.instance_port(process);
+    Ok(format!("added {name}, also called {process}{} on port {port}", process_note(started)))
+}
+
+fn free_daemon(main: &DbCluster, name: Option<&str>) -> anyhow::Result<&'static str> {
+    let is_free = |name: &&str| main.instances.iter().all(|known| known.process != *name);
+    let Some(name) = name else {
+        return REPLICAS.into_iter().find(is_free).context(
+            "the volume already has the maximum of 15 replicas; remove one first with `sixfold replica remove NAME`",
+        );
+    };
+    let known = REPLICAS.into_iter().find(|known| *known == local_names::daemon(name));
+    let known = known.with_context(|| {
+        format!("`{name}` is not a valid replica name; use replica-1 to replica-15, or any name with `sixfold cluster add-instance main`")
+    })?;
+    ensure!(is_free(&known), "{name} already exists; omit the name to get the first unused one");
+    Ok(known)
 }
 
 /// Stops a replica and deletes its cache.
 pub fn remove_replica(layout: &Layout, name: &str) -> anyhow::Result<()> {
-    check_it_only_reads(layout.require()?.control(), name)?;
-    ask(layout, &Request::Remove(name.to_owned())).map(drop)
-}
-
-/// A replica that has taken over is no replica now: its clients are not to lose it by this.
-fn check_it_only_reads(control: &str, name: &str) -> anyhow::Result<()> {
-    let volumes = Client::new(control).volumes();
-    let volumes = volumes.with_context(|| format!("cannot check whether {name} is the writer"))?;
-    let written = volumes.iter().find(|volume| volume.writer.as_deref() == Some(name));
-    written.map_or(Ok(()), |volume| {
-        bail!(
-            "{name} is the writer of volume {}; promote another instance first with `sixfold failover`",
-            volume.name
-        )
-    })
+    let saved = layout.require()?;
+    ask(layout, &Request::Ping)?;
+    let control = Client::new(saved.control());
+    let all =
+        control.clusters().with_context(|| format!("cannot check whether {name} is the writer"))?;
+    let ClusterStatus { cluster, instances, .. } = find_main(&saved, &all)?;
+    let at = (cluster.instances.iter().position(|known| known.process == name))
+        .or_else(|| cluster.instances.iter().position(|known| known.is_called(name)));
+    let Some(at) = at else {
+        bail!("there is no replica `{name}` in this cluster; see `sixfold replica list`")
+    };
+    ensure!(
+        !instances[at].is_writer,
+        "{name} is the writer of volume {}; promote another instance first with `sixfold failover`",
+        cluster.name
+    );
+    let record = &cluster.instances[at];
+    let status = control
+        .change_cluster(&cluster.name, vec![ClusterChange::RemoveInstance(record.name.clone())])?;
+    admin::clusters::wait(&control, status, Some(&record.name), &Terminal)?;
+    ask(layout, &Request::Remove(record.process.clone())).map(drop)
 }

@@ -1,22 +1,20 @@
-//! `sixfold dev serve`: one more instance in a running development cluster, on another volume.
+//! `sixfold dev serve`: a short form of `cluster create --existing-volume`, for a cluster on 127.0.0.1 that ends with `dev up`.
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use admin::{Terminal, wait_for};
 use anyhow::{Context as _, bail, ensure};
-use registry::Client;
-use system::say;
+use registry::{Client, ClusterChange, DbState, InstanceSpec, WRITER_ENDPOINT};
 
+use super::start::wait_for_instance;
+use crate::clusters::{parameters, requests};
 use crate::directory::layout::Layout;
 use crate::directory::names::MAIN_VOLUME;
-use crate::directory::saved::Served;
-use crate::members::member::{self, log_tail};
+use crate::directory::saved::{Saved, Served};
 use crate::supervisor::request::{Request, ask};
 
-/// Longest wait for the instance.
-const READY_WITHIN: Duration = Duration::from_secs(300);
-const POLL_EVERY: Duration = Duration::from_millis(50);
-const REPORT_EVERY: Duration = Duration::from_secs(5);
+const DONE_WITHIN: Duration = Duration::from_secs(300);
 
 /// An instance on another volume that accepts connections.
 #[derive(Debug)]
@@ -37,19 +35,30 @@ pub fn check_servable(layout: &Layout, volume: &str) -> anyhow::Result<()> {
 
 /// Stops a volume's instance and deletes its cache; returns its name.
 pub fn stop_serving(layout: &Layout, volume: &str) -> anyhow::Result<String> {
-    let known = layout.require()?.served.into_iter().find(|(_, served)| served.volume == volume);
+    let saved = layout.require()?;
+    let known = saved.served.iter().find(|(_, served)| served.volume == volume);
     let (name, _) = known.with_context(|| format!("volume {volume} is not being served"))?;
-    ask(layout, &Request::Remove(name)).map(|(name, _)| name)
+    ask(layout, &Request::Ping)?;
+    let control = Client::new(saved.control());
+    // The cluster may have been deleted, and another one created on the volume.
+    let is_own = |status: &registry::ClusterStatus| {
+        status.cluster.instances.iter().all(|instance| instance.process == *name)
+            || status.cluster.instance(name).is_some()
+    };
+    if requests::find(&control, volume)?.is_some_and(|status| is_own(&status)) {
+        control.change_cluster(volume, vec![ClusterChange::Delete { keep_volume: true }])?;
+        wait_for(DONE_WITHIN, &Terminal, || {
+            Ok(requests::find(&control, volume)?.map(|_| format!("{name} is stopping")))
+        })?;
+    }
+    ask(layout, &Request::Remove(name.clone())).map(|_| name.clone())
 }
 
 /// Starts an instance on a volume and waits until it accepts connections. See also [`check_servable`].
 pub fn serve(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<Serving> {
     let saved = layout.require()?;
-    if let Some(Served { port, .. }) = saved.served.values().find(|served| served.volume == volume)
-    {
-        bail!("volume {volume} is already served on port {port}; stop that with --stop");
-    }
-    let found = Client::new(saved.control()).volume_named(volume)?;
+    let control = Client::new(saved.control());
+    let found = control.volume_named(volume)?;
     let found = found
         .with_context(|| format!("volume {volume} does not exist; see `sixfold volume list`"))?;
     let instead = "restore it under another name, or undo the rewind";
@@ -57,42 +66,54 @@ pub fn serve(layout: &Layout, volume: &str, port: u16) -> anyhow::Result<Serving
         !registry::is_set_aside(volume),
         "volume {volume} was set aside by a rewind; {instead}"
     );
+    check_has_no_cluster(&control, &saved, volume)?;
     TcpListener::bind(("127.0.0.1", port))
         .with_context(|| format!("cannot listen on port {port}; choose another --port"))?;
     // Always the same name for a volume, so that the instance knows itself as the last writer.
     let name = format!("serve-{:08x}", found.id.0 >> 96);
-    let engine =
-        admin::engines::of(&Client::new(saved.control()).volume_with_engine(found.id)?.engine);
+    let version = control.volume_with_engine(found.id)?.engine;
+    let engine = admin::engines::of(&version);
+    for (earlier, _) in saved.served.iter().filter(|(_, served)| served.volume == volume) {
+        ask(layout, &Request::Remove(earlier.clone()))?;
+    }
     ask(layout, &Request::Serve(name.clone(), Served { volume: volume.to_owned(), port, engine }))?;
-    if let Err(error) = wait_until_ready(layout, &name, port) {
-        ask(layout, &Request::Remove(name))?;
+    let start = || {
+        requests::create(&control, volume, version, port)?;
+        let spec =
+            InstanceSpec { name: name.clone(), zone: Some("a".to_owned()), ..Default::default() };
+        let mut changes = vec![
+            requests::use_shared_user(),
+            requests::place_endpoint(WRITER_ENDPOINT, port),
+            ClusterChange::PlaceInstance { process: name.clone(), spec, listener: None },
+        ];
+        changes.extend(
+            (engine == saved.engine).then(|| ClusterChange::Parameters(parameters::all(&saved))),
+        );
+        control.change_cluster(volume, changes)?;
+        wait_for_instance(layout, &name, true)?;
+        wait_for(DONE_WITHIN, &Terminal, || {
+            let status = control.cluster(volume)?;
+            let is_ready = status.instances.iter().all(|it| it.state != DbState::Creating);
+            let reason =
+                status.problem.unwrap_or_else(|| format!("port {port} does not answer yet"));
+            Ok((!(is_ready && engine.answers_at(port))).then_some(reason))
+        })
+    };
+    if let Err(error) = start() {
+        stop_serving(layout, volume)?;
         return Err(error);
     }
     let url = engine.url_of(&saved.instance(&name), &format!("127.0.0.1:{port}"));
     Ok(Serving { instance: name, url })
 }
 
-fn wait_until_ready(layout: &Layout, name: &str, port: u16) -> anyhow::Result<()> {
-    let saved = layout.require()?;
-    let (member, control) = (member::find(&saved, name)?, Client::new(saved.control()));
-    let (begun, log) = (Instant::now(), layout.log(name));
-    let mut told = begun;
-    loop {
-        let is_ready = control.status_in_brief()?.instances.iter().any(|instance| {
-            let beat = &instance.heartbeat;
-            beat.name == name && beat.state == "ready"
-        });
-        if is_ready && std::net::TcpStream::connect(("127.0.0.1", port)).is_ok() {
-            return Ok(());
+fn check_has_no_cluster(control: &Client, saved: &Saved, volume: &str) -> anyhow::Result<()> {
+    let Some(status) = requests::find(control, volume)? else { return Ok(()) };
+    let mut instances = status.cluster.instances.iter();
+    match instances.find_map(|instance| saved.served.get(&instance.process)) {
+        Some(Served { port, .. }) => {
+            bail!("volume {volume} is already served on port {port}; stop that with --stop")
         }
-        if member.process(layout).is_none() || begun.elapsed() > READY_WITHIN {
-            let tail = log_tail(&log, 15);
-            bail!("the instance did not start; last lines of {}:\n{tail}", log.display());
-        }
-        if told.elapsed() >= REPORT_EVERY {
-            say(&format!("still waiting for the instance ({} s)", begun.elapsed().as_secs()));
-            told = Instant::now();
-        }
-        std::thread::sleep(POLL_EVERY);
+        None => bail!("volume {volume} already has a cluster; see `sixfold cluster show {volume}`"),
     }
 }

@@ -1,4 +1,4 @@
-//! The process that all members are children of.
+//! The process that the services are children of.
 //!
 //! Reading order: [`parent`], [`request`] (its socket), [`takeover`] (its start), [`last_backup`] (its end).
 

@@ -1,21 +1,20 @@
-//! The parent of all: starts members, collects the dead, answers `dev start`, stops in order.
+//! The parent of the services: starts them, collects the dead, answers `dev start`, stops in order.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use compute::server::directories::remove_instance;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, wait};
-use system::processes::{Process, signal_all, wait_gone};
+use system::processes::{Process, signal_all};
 use system::{say, signals};
 
 use super::last_backup;
 use super::request::{self, Request};
 use crate::directory::layout::Layout;
+use crate::directory::names::WRITER;
 use crate::directory::saved::Saved;
-use crate::members::agent;
 use crate::members::member::{self, Member, Role};
 
 /// How long the instance may take to stop in order before it is killed: nothing is lost by that.
@@ -29,9 +28,9 @@ pub(crate) struct Supervisor {
     pub layout: Layout,
     pub saved: Saved,
     socket: UnixListener,
-    children: BTreeMap<u32, Member>,
+    children: BTreeMap<u32, String>,
     /// How the last process of a member ended, by name.
-    ends: BTreeMap<&'static str, String>,
+    ends: BTreeMap<String, String>,
 }
 
 impl Supervisor {
@@ -43,16 +42,18 @@ impl Supervisor {
         Ok(Supervisor { layout, saved, socket, children: BTreeMap::new(), ends: BTreeMap::new() })
     }
 
-    /// Starts a member that is down.
-    pub fn start(&mut self, member: Member) -> anyhow::Result<u32> {
+    /// Starts a service that is down.
+    pub fn start(&mut self, name: &str) -> anyhow::Result<u32> {
         self.collect();
+        let member = member::find(&self.layout, &self.saved, name)?;
+        ensure!(!member.role.is_run_by_agent(), "the agent starts {name}");
         if let Some(process) = member.process(&self.layout) {
-            bail!("{} is already running (process {})", member.name, process.pid);
+            bail!("{name} is already running (process {})", process.pid);
         }
         let process = member.spawn(&self.layout, &self.saved)?;
-        self.ends.remove(member.name);
-        self.children.insert(process.pid, member);
-        tracing::debug!(name = member.name, pid = process.pid, "started");
+        self.ends.remove(name);
+        self.children.insert(process.pid, member.name);
+        tracing::debug!(name, pid = process.pid, "started");
         Ok(process.pid)
     }
 
@@ -69,20 +70,7 @@ impl Supervisor {
             Err(error) => return Err(error).context("cannot wait for requests"),
         }
         while let Ok((stream, _)) = self.socket.accept() {
-            let served = request::serve(&stream, |request| match request {
-                Request::Start(name) => {
-                    let member = member::find(&self.saved, name)?;
-                    Ok((name.clone(), Some(self.start(member)?)))
-                }
-                Request::Add(name) => self.add_replica(name.as_deref()),
-                Request::Serve(name, served) => {
-                    self.saved.served.insert(name.clone(), served.clone());
-                    self.layout.save(&self.saved)?;
-                    Ok((name.clone(), Some(self.start(member::find(&self.saved, name)?)?)))
-                }
-                Request::Remove(name) => self.remove_replica(name),
-            });
-            if let Err(error) = served {
+            if let Err(error) = request::serve(&stream, |request| self.carry_out(request)) {
                 say(&format!("request failed: {error:#}"));
             }
         }
@@ -90,41 +78,34 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Adds a read replica and starts it.
-    fn add_replica(&mut self, name: Option<&str>) -> anyhow::Result<(String, Option<u32>)> {
+    /// Returns the id of a process that it has started.
+    fn carry_out(&mut self, request: &Request) -> anyhow::Result<Option<u32>> {
         let mut saved = self.saved.clone();
-        let name = saved.add_replica(name)?;
+        match request {
+            Request::Ping => return Ok(None),
+            Request::Start(name) => return self.start(name).map(Some),
+            Request::Add(name) => saved.add_replica(name)?,
+            Request::Serve(name, served) => drop(saved.served.insert(name.clone(), served.clone())),
+            Request::Remove(name) if name == WRITER => {}
+            Request::Remove(name) => {
+                saved.replicas.remove(name);
+                saved.served.remove(name);
+                saved.http.remove(name);
+            }
+        }
         self.layout.save(&saved)?;
         self.saved = saved;
-        let pid = self.start(member::find(&self.saved, name)?)?;
-        Ok((name.to_owned(), Some(pid)))
-    }
-
-    /// Stops a read replica, in order if it can, and removes its cache.
-    fn remove_replica(&mut self, name: &str) -> anyhow::Result<(String, Option<u32>)> {
-        let member = member::find(&self.saved, name)?;
-        let is_removable = member.is_replica() || self.saved.served.contains_key(name);
-        ensure!(is_removable, "{name} is not a read replica; see `sixfold replica list`");
-        self.stop_all(&[member], INSTANCE_STOPS_WITHIN, signals::requests());
-        let dir = member.dir(&self.layout, &self.saved);
-        if dir.exists() {
-            remove_instance(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
-        }
-        self.saved.replicas.remove(name);
-        self.saved.served.remove(name);
-        self.saved.http.remove(name);
-        self.layout.save(&self.saved)?;
-        Ok((name.to_owned(), None))
+        Ok(None)
     }
 
     /// Collects children and orphans that have ended.
     fn collect(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let pid = u32::try_from(pid.as_raw_nonzero().get()).unwrap_or(0);
-            let Some(member) = self.children.remove(&pid) else { continue };
+            let Some(name) = self.children.remove(&pid) else { continue };
             let how = describe(status);
-            say(&format!("{} (process {pid}) exited {how}", member.name));
-            self.ends.insert(member.name, how);
+            say(&format!("{name} (process {pid}) exited {how}"));
+            self.ends.insert(name, how);
         }
     }
 
@@ -133,59 +114,42 @@ impl Supervisor {
     pub fn stop(&mut self) {
         say("stopping");
         let asked = signals::requests();
-        let (instances, others): (Vec<_>, Vec<_>) =
-            member::all(&self.saved).partition(|member| member.role == Role::Compute);
-        let (control, nodes): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|member| member.role == Role::Control);
-        // The agent would restart its children.
-        let (agent, nodes): (Vec<_>, Vec<_>) =
-            nodes.into_iter().partition(|member| member.role == Role::Agent);
-        self.stop_all(&agent, OTHERS_STOP_WITHIN, asked);
-        let children = agent::terminate_children(&self.layout, &self.saved);
-        self.stop_all(&instances, INSTANCE_STOPS_WITHIN, asked);
-        let is_waited_for = |child: &Process| child.lives() && signals::requests() == asked;
-        wait_gone(INSTANCE_STOPS_WITHIN, || {
-            children.iter().copied().filter(is_waited_for).collect()
-        });
-        let left = || agent::children(&self.layout, &self.saved);
-        report(signal_all(Signal::KILL, left).map(drop));
+        // First, or it would restart what is stopped.
+        self.stop_all(&[Role::Agent], OTHERS_STOP_WITHIN, asked);
+        self.stop_all(&[Role::Compute], INSTANCE_STOPS_WITHIN, asked);
         last_backup::catch_up(&self.layout, &self.saved, &|| signals::requests() > asked);
-        self.stop_all(&nodes, OTHERS_STOP_WITHIN, asked);
-        self.stop_all(&control, OTHERS_STOP_WITHIN, asked);
-        self.collect();
+        self.stop_all(&[Role::Node, Role::Router, Role::Api], OTHERS_STOP_WITHIN, asked);
+        self.stop_all(&[Role::Control], OTHERS_STOP_WITHIN, asked);
     }
 
-    fn stop_all(&mut self, members: &[Member], limit: Duration, asked: u32) {
-        let look = |layout: &Layout, saved: &Saved| -> Vec<Process> {
-            members.iter().flat_map(|member| member.processes(layout, saved)).collect()
-        };
-        for member in members {
-            let processes = member.processes(&self.layout, &self.saved);
+    fn stop_all(&mut self, roles: &[Role], limit: Duration, asked: u32) {
+        let layout = self.layout.clone();
+        let mut members = member::all(&layout, &self.saved);
+        members.retain(|member| roles.contains(&member.role));
+        for member in &members {
+            let processes = member.processes(&layout);
             report(signal_each(&processes, Signal::CONT));
-            match member.process(&self.layout) {
+            match member.process(&layout) {
                 Some(process) => report(process.signal(Signal::TERM).map(drop)),
                 // PostgreSQL without its daemon cannot stop in order: its log has nowhere to go.
                 None => report(signal_each(&processes, Signal::KILL)),
             }
         }
         let begun = Instant::now();
-        while !look(&self.layout, &self.saved).is_empty() {
+        loop {
+            members.retain(|member| !member.processes(&layout).is_empty());
+            self.collect();
+            if members.is_empty() {
+                return;
+            }
             if begun.elapsed() > limit || signals::requests() > asked {
-                let names: Vec<_> = members
-                    .iter()
-                    .filter(|member| !member.processes(&self.layout, &self.saved).is_empty())
-                    .map(|member| member.name)
-                    .collect();
-                let names = names.join(" ");
-                say(&format!(
-                    "killing {names}: clean shutdown did not finish; no committed data is lost"
-                ));
-                report(signal_all(Signal::KILL, || look(&self.layout, &self.saved)).map(drop));
                 break;
             }
-            self.collect();
             std::thread::sleep(Duration::from_millis(10));
         }
+        let names = members.iter().map(Member::shown_name).collect::<Vec<_>>().join(" ");
+        say(&format!("killing {names}: clean shutdown did not finish; no committed data is lost"));
+        report(signal_all(Signal::KILL, || member::processes(&layout, &members)).map(drop));
         self.collect();
     }
 }

@@ -1,4 +1,4 @@
-//! What `dev start` says to the running `dev up`: one line of JSON each way on a socket.
+//! What other commands say to the running `dev up`: one line of JSON each way on a socket.
 //!
 //! The socket is reached through the directory's open descriptor, so a long path does not matter.
 
@@ -15,27 +15,27 @@ use crate::directory::layout::Layout;
 use crate::directory::saved::Served;
 
 const SOCKET: &str = "dev.sock";
-/// Longer than an instance may take to stop.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `dev up` is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Request {
-    /// Start the member of this name.
+    /// Only answer.
+    Ping,
+    /// Start the service of this name.
     Start(String),
-    /// Add a read replica of this name, or of the next free one, and start it.
-    Add(Option<String>),
-    /// Start an instance of this name on another volume.
+    /// Give the replica with this daemon name its ports.
+    Add(String),
+    /// Remember a cluster of `dev serve`, by its daemon's name.
     Serve(String, Served),
-    /// Stop the replica, or the instance on another volume, of this name and forget it.
+    /// Forget what one of these two has noted.
     Remove(String),
 }
 
-/// The outcome: who was started (or removed: without a process), or why not.
+/// The process that was started, if any, or why the request has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    pub name: Option<String>,
     pub pid: Option<u32>,
     pub error: Option<String>,
 }
@@ -65,7 +65,7 @@ pub(crate) fn listen(layout: &Layout) -> anyhow::Result<UnixListener> {
 /// Reads one request and answers with what `carry_out` does about it.
 pub(crate) fn serve(
     stream: &UnixStream,
-    carry_out: impl FnOnce(&Request) -> anyhow::Result<(String, Option<u32>)>,
+    carry_out: impl FnOnce(&Request) -> anyhow::Result<Option<u32>>,
 ) -> anyhow::Result<()> {
     stream.set_nonblocking(false).context("cannot make the socket blocking")?;
     stream.set_read_timeout(Some(Duration::from_secs(1))).context("cannot set a socket timeout")?;
@@ -73,15 +73,15 @@ pub(crate) fn serve(
     BufReader::new(stream).read_line(&mut line).context("cannot read the request")?;
     let request: Request = serde_json::from_str(&line).context("invalid request")?;
     let answer = match carry_out(&request) {
-        Ok((name, pid)) => Answer { name: Some(name), pid, error: None },
-        Err(error) => Answer { name: None, pid: None, error: Some(format!("{error:#}")) },
+        Ok(pid) => Answer { pid, error: None },
+        Err(error) => Answer { pid: None, error: Some(format!("{error:#}")) },
     };
     let text = serde_json::to_string(&answer).context("an answer is plain values")?;
     (&mut &*stream).write_all(format!("{text}\n").as_bytes()).context("cannot send the reply")
 }
 
-/// Has the running `dev up` do something: whom it concerned, and the process if there is one now.
-pub(crate) fn ask(layout: &Layout, request: &Request) -> anyhow::Result<(String, Option<u32>)> {
+/// Has the running `dev up` do something. Returns the id of a process that it has started.
+pub(crate) fn ask(layout: &Layout, request: &Request) -> anyhow::Result<Option<u32>> {
     let not_up = || {
         let dir = layout.shell_word();
         format!("no `sixfold dev up` is running on {dir}; run `sixfold dev up --dir {dir}` first")
@@ -97,6 +97,6 @@ pub(crate) fn ask(layout: &Layout, request: &Request) -> anyhow::Result<(String,
     let answer: Answer = serde_json::from_str(&line).context("invalid reply from `dev up`")?;
     match answer {
         Answer { error: Some(error), .. } => bail!(error),
-        Answer { name, pid, .. } => Ok((name.unwrap_or_default(), pid)),
+        Answer { pid, .. } => Ok(pid),
     }
 }

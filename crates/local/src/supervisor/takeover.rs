@@ -13,7 +13,7 @@ use system::say;
 use super::parent::Supervisor;
 use crate::directory::layout::Layout;
 use crate::directory::saved::Saved;
-use crate::members::{agent, member};
+use crate::members::{holds, member};
 
 /// Makes this the directory's only `dev up` (rule V2).
 pub(crate) fn lock(layout: &Layout) -> anyhow::Result<File> {
@@ -38,10 +38,8 @@ pub(crate) fn lock(layout: &Layout) -> anyhow::Result<File> {
 
 /// Ends what a killed `dev up` may have left behind. The lock is held: nobody else uses it.
 pub(crate) fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
-    let look = || {
-        let members = member::all(saved).flat_map(|member| member.processes(layout, saved));
-        members.chain(agent::children(layout, saved)).collect()
-    };
+    let members = member::all(layout, saved);
+    let look = || member::processes(layout, &members);
     let count = signal_all(Signal::KILL, look)?;
     if count > 0 {
         say(&format!("killed {count} processes left over from an earlier run"));
@@ -53,6 +51,7 @@ pub(crate) fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
 }
 
 pub(crate) fn prepare(layout: Layout, mut saved: Saved) -> anyhow::Result<Supervisor> {
+    holds::release_all(&layout)?;
     saved.assign_addresses()?;
     saved.create_instances()?;
     if is_root() && !User::find("postgres")?.reaches(&saved.instances) {

@@ -8,7 +8,6 @@ use system::{say, signals};
 
 use crate::directory::names::API;
 use crate::members::api::{key, url};
-use crate::members::member;
 use crate::supervisor::parent::Supervisor;
 
 const LISTENS_WITHIN: Duration = Duration::from_secs(60);
@@ -25,7 +24,7 @@ pub(crate) fn start(supervisor: &mut Supervisor) {
 
 /// The link signs its holder in, unless the cluster is secure.
 fn console_link(supervisor: &mut Supervisor) -> anyhow::Result<String> {
-    supervisor.start(member::find(&supervisor.saved, API)?)?;
+    supervisor.start(API)?;
     let begun = Instant::now();
     while TcpStream::connect(supervisor.saved.address(API)).is_err() {
         let is_starting = supervisor.end_of(API).is_none() && begun.elapsed() < LISTENS_WITHIN;

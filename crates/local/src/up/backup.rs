@@ -9,6 +9,7 @@ use registry::Client;
 use system::say;
 
 use super::options::UpOptions;
+use crate::directory::layout::Layout;
 use crate::directory::names::{MAIN_VOLUME, OWN_BACKUP};
 use crate::directory::saved::Saved;
 use crate::directory::saved_duration::SavedDuration;
@@ -51,6 +52,14 @@ pub(crate) fn configure(options: &UpOptions, saved: &mut Saved, is_new: bool) {
         None => {}
     }
     saved.backup_retention = options.backup_retention.map(SavedDuration).or(saved.backup_retention);
+}
+
+/// Creates a new backup's directory, which commands need before the first upload. One that has gone is not replaced.
+pub(crate) fn create_directory(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
+    match saved.backup_url(layout).and_then(|url| url.parse().ok()) {
+        Some(location @ Location::Directory(_)) => Store::create(&location).map(drop),
+        _ => Ok(()),
+    }
 }
 
 /// Creates the cluster's volume from a backup.

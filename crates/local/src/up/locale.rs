@@ -7,11 +7,17 @@ use engine::LaunchOptions;
 use registry::Client;
 
 use crate::directory::names::MAIN_VOLUME;
+use crate::directory::saved::Saved;
 use crate::supervisor::parent::Supervisor;
 
-/// The saved options are passed to `sixfold compute`, and earlier releases know only the first of these.
+/// The keys in `dev.json`; release 0.2.0 knows only the first.
 const VERSION: &str = "pg-version";
 const ANY_VERSION: &str = "engine-version";
+
+/// The version that was asked for.
+pub(crate) fn version(saved: &Saved) -> Option<&str> {
+    saved.locale.get(VERSION).or(saved.locale.get(ANY_VERSION)).map(String::as_str)
+}
 
 /// The volume's own version counts, not the saved one: the volume may have been upgraded.
 fn check_version(control: &Client, wanted: &str) -> anyhow::Result<()> {

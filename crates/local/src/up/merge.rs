@@ -11,7 +11,7 @@ use super::options::UpOptions;
 use crate::directory::layout::Layout;
 use crate::directory::names::REPLICAS;
 use crate::directory::ports::random;
-use crate::directory::saved::{FORMAT, Regions, Saved};
+use crate::directory::saved::{FORMAT, Pending, Regions, Saved};
 use crate::directory::saved_duration::{Milliseconds, SavedDuration};
 
 pub(crate) const DEFAULT_PORT: u16 = 5432;
@@ -58,6 +58,9 @@ impl Saved {
                 tls: false,
                 secure: false,
                 api: None,
+                main_id: None,
+                pending: Pending::default(),
+                failed_writer: None,
             },
         };
         if given.group_size.is_some() && given.group_size != saved.group_size {
@@ -85,6 +88,9 @@ impl Saved {
         saved.write_forwarding = given.write_forwarding.unwrap_or(saved.write_forwarding);
         saved.az_latency = given.az_latency.map_or(saved.az_latency, SavedDuration);
         saved.settings.extend(given.launch.parameters.iter().cloned());
+        saved.pending.settings.extend(given.launch.parameters.iter().map(|(name, _)| name.clone()));
+        saved.pending.write_forwarding |= given.write_forwarding.is_some();
+        saved.pending.replicas |= replicas.is_some();
         Ok(saved)
     }
 }

@@ -4,6 +4,7 @@
 mod agent;
 mod api;
 mod backup;
+mod cluster;
 mod free_space;
 mod locale;
 mod master_key;

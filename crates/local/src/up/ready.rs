@@ -1,4 +1,4 @@
-//! Waiting for a cluster to work: control plane, six nodes, then a write.
+//! Waits for a step of `dev up`, while it supervises the services.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,12 @@ use registry::{Client, ProblemCode};
 use system::{say, signals};
 
 use super::free_space;
-use crate::directory::names::{CONTROL, NODES, ROUTER, WRITER};
+use crate::directory::names::{CONTROL, NODES};
 use crate::members::member::log_tail;
 use crate::supervisor::parent::Supervisor;
 
 /// Longest wait for each step; a loaded machine takes its time.
 const LIMIT: Duration = Duration::from_secs(300);
-/// Nodes that may be down while four of six take a write.
-const WRITING_SPARES: usize = quorum::can_lose(types::COPIES);
 /// After so long without progress, and again and again, it is said what is waited for.
 const SAY_EVERY: Duration = Duration::from_secs(5);
 /// How often the control plane is asked whether it has found its store to be stale.
@@ -107,15 +105,5 @@ pub(crate) fn nodes(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     wait_for(supervisor, "the storage nodes", &names, 0, || {
         let Ok(topology) = client.topology() else { return Ok(false) };
         Ok(topology.nodes.iter().filter(|node| node.seen_ms_ago.is_some()).count() >= names.len())
-    })
-}
-
-/// Waits until a write is committed, and the router leads to where it was.
-pub(crate) fn write(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
-    let writer = supervisor.saved.instance(WRITER);
-    let (endpoint, engine) = (supervisor.saved.port, supervisor.saved.engine);
-    // The router would hold us, and a failure meanwhile be seen late: it is asked when the server is there.
-    wait_for(supervisor, "the first write", &[WRITER, ROUTER, CONTROL], WRITING_SPARES, || {
-        Ok(engine.confirm_write(&writer) && engine.answers_at(endpoint))
     })
 }

@@ -10,22 +10,27 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use registry::{Client, CreateGlobal, GlobalChange, GlobalDatabase, ProblemCode, REGIONS_MAX};
+use registry::{
+    Client, CreateGlobal, DbState, GlobalChange, GlobalDatabase, ProblemCode, REGIONS_MAX,
+    WRITER_ENDPOINT,
+};
 use rustix::process::Signal;
 use system::processes::{Process, wait_gone};
 use system::{private, say, signals};
 
+use super::cluster::Main;
 use super::options::UpOptions;
 use super::ready;
+use crate::clusters::requests::listener;
 use crate::directory::layout::Layout;
 use crate::directory::names::{
-    CONTROL, MAIN_VOLUME, NODES, OWN_BACKUP, REPLICAS, ROUTER, SPARES, WRITER,
+    AGENT, CONTROL, MAIN_VOLUME, NODES, OWN_BACKUP, REPLICAS, ROUTER, SPARES, WRITER,
 };
 use crate::directory::regions::{controls, layout_of, through};
 use crate::directory::saved::{PORT_STEP, Regions, Saved};
 use crate::directory::saved_duration::SavedDuration;
 use crate::members::credentials;
-use crate::members::member::{self, Role, log_tail};
+use crate::members::member::{self, log_tail};
 use crate::supervisor::parent::Supervisor;
 use crate::supervisor::takeover;
 
@@ -145,6 +150,9 @@ fn spawn(
         replicas: own.replicas,
         cluster: own.cluster,
         served: own.served,
+        main_id: own.main_id,
+        pending: own.pending,
+        failed_writer: own.failed_writer,
         through: shared.map(|(key, to)| (key.clone(), to.clone())).collect::<BTreeMap<_, _>>(),
         master_key: saved.master_key_file(layout),
         // A backup location belongs to one cluster.
@@ -158,8 +166,8 @@ fn spawn(
     if saved.tls {
         link(Path::new("../../tls"), &theirs.dir.join("tls"))?;
         // Regions share identities of the same name, so none is issued by two of them at once.
-        for member in member::all(&options) {
-            credentials::of(member, layout, &options)?;
+        for member in member::all(&theirs, &options) {
+            credentials::of(&member, layout, &options)?;
         }
     }
     theirs.save(&options)?;
@@ -180,41 +188,31 @@ fn spawn(
         .write_file(&pid_file(layout, name))
 }
 
-/// Starts the instances and the router once the nodes are up, and in the first region all others too. False when
-/// asked to stop meanwhile.
-pub(crate) fn bring_up(supervisor: &mut Supervisor, given: &UpOptions) -> anyhow::Result<bool> {
+/// The first region starts the others. Each of those waits for its volume, for as long as the seeding takes. False when asked
+/// to stop meanwhile.
+pub(crate) fn start_others(supervisor: &mut Supervisor, given: &UpOptions) -> anyhow::Result<bool> {
     let (layout, saved) = (supervisor.layout.clone(), supervisor.saved.clone());
     let control = Client::new(saved.control());
     for (at, name) in saved.regions.children().iter().enumerate() {
         spawn(&layout, &saved, (at + 1, name), given)?;
     }
-    let is_there = || {
-        Ok(control
-            .volumes()
-            .unwrap_or_default()
-            .iter()
-            .any(|of| of.name == MAIN_VOLUME && of.initialized))
+    let is_seeded = || {
+        let volumes = control.volumes_in_brief().unwrap_or_default();
+        volumes.iter().any(|volume| volume.name == MAIN_VOLUME && volume.initialized)
     };
-    let start = |supervisor: &mut Supervisor, wanted: &dyn Fn(&member::Member) -> bool| {
-        member::all(&saved).filter(wanted).try_for_each(|member| supervisor.start(member).map(drop))
-    };
-    start(supervisor, &|member| member.role == Role::Router || member.name == WRITER)?;
-    let needed: &[&str] = if saved.regions.is_later() { &[] } else { &[WRITER, ROUTER, CONTROL] };
-    // A later region waits for as long as its seeding takes.
-    while saved.regions.is_later() && !is_there()? && signals::requests() == 0 {
+    while saved.regions.is_later() && !is_seeded() && signals::requests() == 0 {
         supervisor.turn()?;
         std::thread::sleep(POLL_EVERY);
     }
-    if !ready::wait_for(supervisor, "the database", needed, NODES.len(), is_there)?
-        || signals::requests() > 0
-    {
-        return Ok(false);
-    }
-    start(supervisor, &|member| member.is_replica())?;
-    if saved.regions.is_later() {
-        return Ok(true);
-    }
-    Ok(join(supervisor)? && wait_until_ready(supervisor)?)
+    Ok(signals::requests() == 0)
+}
+
+/// The first region makes a global database of all, and waits for their instances. False when asked to stop meanwhile.
+pub(crate) fn connect(supervisor: &mut Supervisor, main: &mut Main) -> anyhow::Result<bool> {
+    Ok(supervisor.saved.regions.is_later()
+        || main.wait_for_database(supervisor)?
+            && join(supervisor)?
+            && wait_until_ready(supervisor, main)?)
 }
 
 /// Fails if a region's `dev up` has ended.
@@ -279,30 +277,33 @@ fn has_moved(database: &GlobalDatabase, region: &str, control: &str) -> bool {
 }
 
 /// Waits until every region's instances are ready, and every writer endpoint leads to a server.
-fn wait_until_ready(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
+fn wait_until_ready(supervisor: &mut Supervisor, main: &mut Main) -> anyhow::Result<bool> {
     let (layout, saved) = (supervisor.layout.clone(), supervisor.saved.clone());
     let mut waiting = saved.regions.all.clone();
     let is_ready = |name: &String| -> anyhow::Result<bool> {
         let Some(theirs) = layout_of(&layout, &saved.regions, name).load()? else {
             return Ok(false);
         };
-        let status = match Client::new(theirs.control()).status() {
+        let status = match Client::new(theirs.control()).cluster(MAIN_VOLUME) {
             Err(error) if error.code() == Some(ProblemCode::Internal) => return Err(error.into()),
-            status => status.map(|status| status.instances).unwrap_or_default(),
+            Err(_) => return Ok(false),
+            Ok(status) => status,
         };
-        let serves = |name: &str| {
-            status.iter().any(|of| of.heartbeat.name == name && of.heartbeat.state == "ready")
-        };
-        let mut instances = member::all(&theirs).filter(|of| of.is_replica() || of.name == WRITER);
-        Ok(instances.all(|instance| serves(instance.name)) && theirs.engine.answers_at(theirs.port))
+        let is_placed =
+            status.cluster.address(WRITER_ENDPOINT) == Some(listener(theirs.port).address);
+        let mut instances = status.instances.iter();
+        Ok(is_placed
+            && instances.all(|instance| instance.state == DbState::Available)
+            && theirs.engine.answers_at(theirs.port))
     };
     let is_done = ready::wait_for(
         supervisor,
         "the regions' instances",
-        &[WRITER, ROUTER, CONTROL],
+        &[AGENT, CONTROL],
         NODES.len(),
         || {
             check_children(&layout, &saved)?;
+            main.writer(&layout, &saved)?;
             while let Some(name) = waiting.last() {
                 if !is_ready(name)? {
                     std::thread::sleep(POLL_EVERY);

@@ -4,15 +4,14 @@ use std::net::TcpListener;
 
 use admin::restore::Planned;
 use anyhow::bail;
-use compute::server::directories::remove_instance;
 use system::{say, signals};
 
+use super::cluster::{self, Main};
 use super::options::UpOptions;
-use super::{agent, api, backup, free_space, locale, master_key, merge, ready, regions, tls};
+use super::{api, backup, free_space, locale, master_key, merge, ready, regions, tls};
 use crate::directory::layout::Layout;
-use crate::directory::names::WRITER;
+use crate::directory::names::CONTROL;
 use crate::directory::saved::Saved;
-use crate::members::member::{self, Role};
 use crate::supervisor::parent::Supervisor;
 use crate::supervisor::takeover::{end_strays, lock, prepare};
 
@@ -31,14 +30,12 @@ pub fn up(
     let port = merge::choose_port(options, engine, is_new);
     let mut saved = Saved::merge(&layout, before, port, options.replicas, options)?;
     saved.engine = engine;
+    let earlier_backup = saved.backup.clone();
     backup::configure(options, &mut saved, is_new);
     regions::configure(options, &mut saved)?;
     regions::end_strays(&layout, &saved)?;
     end_strays(&layout, &saved)?;
     saved.api = options.api.or(saved.api).or(Some(true));
-    for name in std::mem::take(&mut saved.served).keys() {
-        remove_instance(&saved.instance(name)).ok(); // only a cache
-    }
     let others = saved.regions.ports(saved.port).filter(|_| !saved.regions.is_later());
     for port in [saved.port, saved.port.saturating_add(1)].into_iter().chain(others) {
         check_port(port)?;
@@ -50,13 +47,16 @@ pub fn up(
     tls::configure(options, &layout, &mut saved, is_new)?;
     master_key::configure(options.master_key_file.as_deref(), &layout, &mut saved)?;
     signals::install()?;
+    let has_new_backup = saved.backup != earlier_backup || saved.cluster.is_none();
     let mut supervisor = prepare(layout, saved)?;
-    let outcome = bring_up(&mut supervisor, options, restore).and_then(|is_up| {
-        if !is_up {
-            return Ok(());
-        }
-        let saved = &supervisor.saved;
-        ready(&saved.engine.url_of(&saved.instance(WRITER), &saved.endpoint()))?;
+    if has_new_backup {
+        backup::create_directory(&supervisor.layout, &supervisor.saved)?;
+    }
+    let outcome = bring_up(&mut supervisor, options, restore).and_then(|main| {
+        let Some(main) = main else { return Ok(()) };
+        api::start(&mut supervisor);
+        let writer = main.settle(&mut supervisor)?;
+        ready(&supervisor.saved.engine.url_of(&writer, &supervisor.saved.endpoint()))?;
         supervise(&mut supervisor)
     });
     regions::stop_with(&mut supervisor, Supervisor::stop);
@@ -73,53 +73,51 @@ fn check_port(port: u16) -> anyhow::Result<()> {
     }
 }
 
-/// Starts everything; false when asked to stop meanwhile.
+/// Starts the services and the cluster; `None` when asked to stop meanwhile.
 fn bring_up(
     supervisor: &mut Supervisor,
     options: &UpOptions,
     restore: Option<Planned>,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<Option<Main>> {
     let (dir, logs) = (&supervisor.layout.dir, supervisor.layout.logs());
     say(&format!("cluster in {}, logs in {}", dir.display(), logs.display()));
-    start(supervisor, Role::Control)?;
+    let is_new = supervisor.saved.cluster.is_none();
+    supervisor.start(CONTROL)?;
     if !ready::control(supervisor)? {
-        return Ok(false);
+        return Ok(None);
     }
     locale::choose(supervisor, &options.launch)?;
-    start(supervisor, Role::Node)?;
-    if !ready::nodes(supervisor)? {
-        return Ok(false);
+    for name in supervisor.saved.nodes() {
+        supervisor.start(name)?;
+    }
+    // An agent that has instances would open their volumes before all nodes are up.
+    let is_storage_up = match is_new {
+        true => cluster::start_agent(supervisor)? && ready::nodes(supervisor)?,
+        false => ready::nodes(supervisor)? && cluster::start_agent(supervisor)?,
+    };
+    if !is_storage_up {
+        return Ok(None);
     }
     if let Some(planned) = restore {
         backup::restore(&planned, &supervisor.saved)?;
     }
-    if !supervisor.saved.regions.is_empty() {
-        return Ok(regions::bring_up(supervisor, options)? && finish(supervisor)?);
+    if !regions::start_others(supervisor, options)? {
+        return Ok(None);
     }
     say("storage nodes are up; starting the writer");
-    supervisor.start(member::find(&supervisor.saved, WRITER)?)?;
-    start(supervisor, Role::Router)?;
-    if !ready::write(supervisor)? {
-        return Ok(false);
+    let Some(mut main) = Main::start(supervisor)? else { return Ok(None) };
+    let is_up = match supervisor.saved.regions.is_empty() {
+        true => main.wait_for_write(supervisor),
+        false => regions::connect(supervisor, &mut main),
+    };
+    match is_up {
+        Ok(true) => main.confirm(supervisor).map(|()| Some(main)),
+        Ok(false) => Ok(None),
+        Err(error) => {
+            main.withdraw(supervisor).ok(); // the first error says more
+            Err(error)
+        }
     }
-    for name in supervisor.saved.replicas() {
-        supervisor.start(member::find(&supervisor.saved, name)?)?;
-    }
-    finish(supervisor)
-}
-
-/// Starts what needs the database.
-fn finish(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
-    agent::start(supervisor)?;
-    api::start(supervisor);
-    Ok(true)
-}
-
-fn start(supervisor: &mut Supervisor, role: Role) -> anyhow::Result<()> {
-    for member in member::all(&supervisor.saved).filter(|member| member.role == role) {
-        supervisor.start(member)?;
-    }
-    Ok(())
 }
 
 fn supervise(supervisor: &mut Supervisor) -> anyhow::Result<()> {

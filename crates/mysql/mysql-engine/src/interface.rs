@@ -40,6 +40,10 @@ impl Engine for Mariadb {
         programs::installed().map(|found| found.engine()).collect()
     }
 
+    fn choose_version(&self, wanted: Option<&str>) -> Result<EngineVersion> {
+        Ok(wanted.map_or_else(mysql::programs::preferred, mysql::programs::of_series)?.engine())
+    }
+
     fn releases(&self) -> Vec<(String, String)> {
         // Release 0.2.0 reports its one series without a number.
         let name = |series| {
@@ -92,7 +96,7 @@ impl Engine for Mariadb {
             all.extend(values.iter().map(|(name, value)| Setting::new(name, Some(value), origin)));
         }
         let mut notes = vec![
-            "For MariaDB, values from SET GLOBAL and from --set of `dev up` or `compute` are not shown."
+            "For MariaDB, values from SET GLOBAL and from --set of `compute` are not shown."
                 .to_owned(),
         ];
         let instances = of.cluster.iter().flat_map(|status| &status.instances);

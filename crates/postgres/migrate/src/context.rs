@@ -179,7 +179,7 @@ impl Context {
         let own = clusters.iter().filter(|status| status.cluster.name == *name);
         let listeners =
             own.flat_map(|status| &status.cluster.instances).map(|instance| &instance.listener);
-        for listener in listeners.filter(|listener| !listener.external) {
+        for listener in listeners {
             ensure!(
                 hosts
                     .iter()

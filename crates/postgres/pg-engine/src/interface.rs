@@ -72,6 +72,13 @@ impl Engine for Postgresql {
             .collect()
     }
 
+    fn choose_version(&self, wanted: Option<&str>) -> Result<EngineVersion> {
+        let wanted = wanted.map(str::parse).transpose()?;
+        let given = programs::from_environment();
+        let (_, release) = compute::server::programs::choose(wanted, given.as_deref())?;
+        Ok(EngineVersion::new(self.profile().name, &release.version.to_string()))
+    }
+
     fn releases(&self) -> Vec<(String, String)> {
         programs::releases()
     }

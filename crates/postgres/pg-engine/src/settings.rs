@@ -20,7 +20,7 @@ const SESSION: &str = "-c search_path=pg_catalog -c role=none -c statement_timeo
 
 pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
     let catalog = read_settings(of.volume)?;
-    let managed = of.cluster.map(|status| &status.cluster).filter(|cluster| !cluster.external);
+    let managed = of.cluster.map(|status| &status.cluster);
     let owner = match managed {
         Some(cluster) => Owner::cluster(cluster.id, &cluster.name),
         None => Owner::volume(of.volume.cluster, NameSuffix::split(&of.volume.name).0),
@@ -43,10 +43,6 @@ pub(crate) fn describe(of: &SettingsOf<'_>) -> anyhow::Result<Settings> {
 
     let writer = of.cluster.and_then(|status| status.instances.iter().find(|one| one.is_writer));
     if writer.is_some_and(|writer| writer.pending_reboot) {
-        if managed.is_none() {
-            let note = "The writer needs a reboot. Until then, a removed cluster parameter is shown as from --set.";
-            settings.notes.push(note.to_owned());
-        }
         for name in wanted.keys().chain(recorded.keys()).collect::<BTreeSet<_>>() {
             let is_decisive = effective
                 .get(name)

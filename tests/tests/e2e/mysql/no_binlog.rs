@@ -34,7 +34,10 @@ pub(super) fn check(series: &str) -> Result<()> {
     cluster.sixfold(&["dev", "start", "writer", "--no-wait"])?;
     eventually(|| {
         let status = cluster.sixfold(&["status"])?;
-        ensure!(status.contains("writer is still starting: it replays the binary log"), "{status}");
+        ensure!(
+            status.contains("local-1 is still starting: it replays the binary log"),
+            "{status}"
+        );
         Ok(())
     })?;
 

@@ -247,10 +247,9 @@ mod full {
             other.batch_execute(COUNT)?;
             other.batch_execute("checkpoint")?;
             host.wait_for("writer", OVERFLOW, |bytes| bytes > 0.0)?;
-            tests::cluster::signal(host.cluster.pid("writer")?, libc::SIGKILL);
-            Ok(())
+            host.cluster.kill_daemon("writer")
         })?;
-        host.cluster.start("writer").ok(); // it may have been restarted already
+        host.cluster.start("writer")?;
         let mut client = host.cluster.connect_when_ready()?;
         ensure!(value::<String>(&mut client, started)? != before, "the server was kept");
         check_sum(&mut client, 1)

@@ -168,8 +168,8 @@ fn crashes_of_a_backend_and_of_the_daemon_leave_nothing_and_lose_nothing() -> Re
     let mut crashes = begun(&cluster, &format!("create table crashed as {ROWS}"))?;
     let backend: i32 = value(&mut crashes, "select pg_backend_pid()")?;
     run(&mut cluster.connect()?, "create table durable()")?;
-    signal(cluster.pid("writer")?, libc::SIGKILL);
-    eventually(|| cluster.start("writer"))?;
+    cluster.kill_daemon("writer")?;
+    cluster.start("writer")?;
     run(&mut commits, "commit")?;
     cluster.verify_volume()?;
     ensure!(count(&mut crashes, "crashed")? == 1000);

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use postgres::{Client, SimpleQueryMessage};
+use tests::cluster::connect_to;
 use tests::cluster::stock::Stock;
-use tests::cluster::{connect_to, signal};
 use tests::hard::{run, same, sound, value};
 use tests::resident::{disk_bytes, wait_for_resident_below};
 use tests::tools::client_program;
@@ -107,9 +107,7 @@ pub fn command_ids_directory(data_directory: &Path) -> PathBuf {
 }
 
 pub fn restart_daemon(cluster: &Cluster) -> Result<()> {
-    let daemon = cluster.writer()?["daemon_pid"].as_u64().context("daemon_pid")?;
-    signal(u32::try_from(daemon)?, libc::SIGKILL);
-    cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
+    cluster.kill_daemon("writer")?;
     cluster.start("writer")
 }
 

@@ -156,7 +156,10 @@ impl<'a> Tour<'a> {
             self.seen.insert(format!("GET /healthz {health} | {process}"));
             self.metrics(process)?;
         }
-        Ok(())
+        self.dev.sixfold("dev kill replica-1 --signal TERM")?;
+        self.get("/status", id)?;
+        self.dev.sixfold("dev start replica-1")?;
+        self.dev.wait_for_instance("replica-1", "replica").map(drop)
     }
 
     /// Operators' commands and requests that change something.

@@ -48,9 +48,6 @@ pub fn check_deletion(
         Reason::Incompatible,
         || format!("cluster {name} is protected; {}", how_to_unprotect(name)),
     )?;
-    Field::Cluster.require(!cluster.external, Reason::State, || {
-        format!("cluster {name} belongs to `sixfold dev up` and cannot be deleted")
-    })?;
     if let Some(volume) = lookup(&front.control, name)?.filter(|_| !keeps_volume)
         && let Some(view) = front.control.global_of(volume.id, None)?
     {

@@ -31,10 +31,7 @@ impl Kind for Rename {
     fn check(&self, front: &FrontEnd, name: &str, _: &dyn Progress) -> anyhow::Result<()> {
         front.check_new_name(&self.to, false)?;
         check_not_reserved(&front.control, &self.to)?;
-        let cluster = front.control.cluster(name)?.cluster;
-        Field::Cluster.require(!cluster.external, Reason::State, || {
-            format!("cluster {name} belongs to `sixfold dev up` and cannot be renamed")
-        })?;
+        front.control.cluster(name)?;
         let volume = volumes::find(&front.control, name)?;
         Field::Cluster.require(
             front.control.global_of(volume.id, None)?.is_none(),

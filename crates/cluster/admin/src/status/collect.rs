@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use registry::{Client, ControlStatus, Health, InstanceInfo, NodeState, StallCause, VolumeInfo};
+use registry::{
+    Client, ClusterStatus, ControlStatus, Health, InstanceInfo, NodeState, READER_ENDPOINT,
+    StallCause, VolumeInfo, WRITER_ENDPOINT,
+};
 use types::{GroupId, Lsn, NodeId, SegmentId, VolumeId};
 use wire::SegmentReport;
 
@@ -23,8 +26,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         pid: Some(status.pid),
         address: control.leader(),
         state: "running".to_owned(),
-        node_state: None,
-        last_error: None,
+        ..ProcessLine::default()
     }];
     processes.extend(status.nodes.iter().map(|node| ProcessLine {
         role: "node".to_owned(),
@@ -36,8 +38,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
             state if state == "running" => node.ailment().unwrap_or("running").to_owned(),
             state => state,
         },
-        node_state: None,
-        last_error: None,
+        ..ProcessLine::default()
     }));
     processes.extend(status.instances.iter().map(|instance| ProcessLine {
         role: "compute".to_owned(),
@@ -46,13 +47,13 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         pid: Some(instance.heartbeat.daemon_pid),
         address: instance.heartbeat.endpoint.clone(),
         state: heard(Some(instance.seen_ms_ago).filter(|_| !has_stopped(instance))),
-        node_state: None,
-        last_error: None,
+        ..ProcessLine::default()
     }));
     let asked = status.volumes.iter().find(|known| known.name == volume).map(|known| known.id);
     let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
     let instances = of_it.map(instance_line).collect();
     let report = assemble(Some(&status), &answers, volume, processes, instances);
+    let report = with_clusters(report, &control.clusters().unwrap_or_default());
     Ok(with_health(with_replicas(report, &control.replicas()?), &control.health()?, &answers))
 }
 
@@ -68,6 +69,30 @@ pub(super) fn status_with_groups(
         *brief = whole;
     }
     Ok(status)
+}
+
+/// Adds what the clusters say: the instances' names, the roles of those that are down, and the endpoints.
+pub(super) fn with_clusters(mut report: Report, clusters: &[ClusterStatus]) -> Report {
+    let all = || clusters.iter().flat_map(|of| of.cluster.instances.iter().zip(&of.instances));
+    let find = |daemon: &str| all().find(|(record, _)| record.process == daemon).map(|(_, it)| it);
+    for line in report.processes.iter_mut().filter(|line| line.role == "compute") {
+        if let Some(instance) = find(&line.name) {
+            line.instance_name = Some(instance.name.clone());
+        }
+    }
+    for line in &mut report.instances {
+        let Some(instance) = find(&line.name) else { continue };
+        line.instance_name = Some(instance.name.clone());
+        if line.daemon_pid.is_none() {
+            if instance.is_writer { "writer" } else { "replica" }.clone_into(&mut line.role);
+        }
+    }
+    if let Some(own) = clusters.iter().find(|of| of.cluster.name == report.volume.name) {
+        let address = |endpoint| own.cluster.address(endpoint).map(|address| address.to_string());
+        report.endpoints =
+            Endpoints { writer: address(WRITER_ENDPOINT), reader: address(READER_ENDPOINT) };
+    }
+    report
 }
 
 /// Adds what the replicas report of their replay.
@@ -138,6 +163,7 @@ pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
     let alive = info.seen_ms_ago < SILENT_MS;
     Instance {
         name: beat.name.clone(),
+        instance_name: None,
         role: match beat.role {
             registry::InstanceRole::Writer => "writer",
             registry::InstanceRole::Replica => "replica",

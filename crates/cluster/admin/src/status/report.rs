@@ -66,6 +66,8 @@ pub struct ProcessLine {
     pub role: String,
     /// Its name.
     pub name: String,
+    /// An instance's name in its cluster; `name` is its daemon's.
+    pub instance_name: Option<String>,
     /// Its availability zone.
     pub az: Option<String>,
     /// Its process id.
@@ -111,8 +113,10 @@ pub struct GroupMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Instance {
-    /// Its name.
+    /// Its daemon's name.
     pub name: String,
+    /// Its name in its cluster, if it is in one.
+    pub instance_name: Option<String>,
     /// `writer` or `replica`.
     pub role: String,
     /// Where its server listens.

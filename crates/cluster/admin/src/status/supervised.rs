@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use registry::{Client, InstanceInfo, NodeInfo, READER_ENDPOINT, WRITER_ENDPOINT};
+use registry::{Client, InstanceInfo, NodeInfo};
 use system::processes::Process;
 use types::ClusterId;
 
-use super::collect::{assemble, instance_line, status_with_groups, with_health, with_replicas};
+use super::collect::{
+    assemble, instance_line, status_with_groups, with_clusters, with_health, with_replicas,
+};
 use super::report::{Endpoints, Instance, ProcessLine, Report};
 use crate::nodes::{Answers, ask_at};
 
@@ -34,6 +36,9 @@ pub struct Member {
     pub role: String,
     /// Its name.
     pub name: String,
+    /// An instance's name in its cluster.
+    #[doc(hidden)]
+    pub instance_name: Option<String>,
     /// Its availability zone.
     pub az: Option<String>,
     /// Where it listens.
@@ -68,6 +73,7 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
     let processes = own.members.iter().map(|member| ProcessLine {
         role: member.role.clone(),
         name: member.name.clone(),
+        instance_name: member.instance_name.clone(),
         az: member.az.clone(),
         pid: member.process.map(|process| process.pid),
         address: member.address.clone(),
@@ -89,9 +95,7 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
         (local_instances(&own.members, &told, status.is_some()), own.endpoints.clone())
     } else {
         let instances: Vec<_> = told.into_iter().map(instance_line).collect();
-        let control = own.control.as_ref().filter(|_| status.is_some());
-        let endpoints = control.and_then(|control| cluster_endpoints(control, volume));
-        let endpoints = endpoints.unwrap_or_else(|| direct_endpoints(&instances));
+        let endpoints = direct_endpoints(&instances);
         (instances, endpoints)
     };
     // Without a control plane, what the nodes hold is taken for the supervisor's volume, and for no other.
@@ -101,14 +105,9 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
     let replicas = control.and_then(|control| control.replicas().ok());
     let report = with_replicas(report, &replicas.unwrap_or_default());
     let health = control.and_then(|control| control.health().ok());
-    with_health(Report { endpoints, ..report }, &health.unwrap_or_default(), &answers)
-}
-
-/// Those of the cluster of this name, which stay the same through a failover.
-fn cluster_endpoints(control: &Client, name: &str) -> Option<Endpoints> {
-    let cluster = control.cluster(name).ok()?.cluster;
-    let address = |endpoint| cluster.address(endpoint).map(|address| address.to_string());
-    Some(Endpoints { writer: Some(address(WRITER_ENDPOINT)?), reader: address(READER_ENDPOINT) })
+    let clusters = control.and_then(|control| control.clusters().ok()).unwrap_or_default();
+    let report = with_clusters(Report { endpoints, ..report }, &clusters);
+    with_health(report, &health.unwrap_or_default(), &answers)
 }
 
 /// Endpoints of a volume that has no router: its writer's address, and a replica's if there is one.
@@ -137,6 +136,7 @@ fn local_instances(
             data_dir: data_dir.display().to_string(),
             ..Instance::default()
         });
+        line.instance_name.clone_from(&own.instance_name);
         let daemon = own.process;
         let told_by = line.daemon_pid;
         line.daemon_pid = daemon.map(|process| process.pid);

@@ -73,8 +73,7 @@ pub fn check_servable(
     let listeners = || cluster.instances.iter().map(|instance| &instance.listener);
     for host in control.hosts()?.into_iter().map(|status| status.host) {
         ensure!(
-            host.engines.contains(engine)
-                || listeners().all(|listener| listener.external || listener.host != host.name),
+            host.engines.contains(engine) || listeners().all(|listener| listener.host != host.name),
             "host {} runs an instance of {name} and does not have {engine}; install it and restart the agent there",
             host.name
         );

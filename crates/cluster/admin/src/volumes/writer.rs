@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use registry::annotations::HELD;
 use registry::{Client, ClusterPhase, DbCluster, InstanceState, NameSuffix, VolumeInfo};
 
 use crate::Progress;
@@ -98,7 +99,7 @@ fn is_served(
     let is_to_run = |cluster: &DbCluster| {
         cluster.name == volume.name
             && cluster.phase == ClusterPhase::Running
-            && cluster.instances.iter().any(|instance| !instance.listener.external)
+            && cluster.instances.iter().any(|instance| !HELD.is_true(&instance.annotations))
     };
     Ok(is_running || control.clusters()?.iter().any(|status| is_to_run(&status.cluster)))
 }

@@ -19,6 +19,7 @@ struct State {
     has_clients: bool,
     exits_at_once: bool,
     is_port_taken: bool,
+    is_held: bool,
     /// The agent is killed at the kill point with this number.
     kill_at: Option<u32>,
 }
@@ -81,6 +82,10 @@ impl Machine for Fake {
         "bad parameter".to_owned()
     }
 
+    fn is_held(&self, _: &Instance) -> bool {
+        self.state().is_held
+    }
+
     fn obstacle(&self, _: &Instance) -> Option<(Cause, String)> {
         self.state().is_port_taken.then(|| (Cause::Port, "the port is taken".to_owned()))
     }
@@ -101,14 +106,14 @@ impl Machine for Fake {
     }
 }
 
-fn instance(external: bool, reboots: u64, parameters: &[&str]) -> Instance {
+fn instance(reboots: u64, parameters: &[&str]) -> Instance {
     let address = "127.0.0.1:1".parse().expect("valid");
     let record = DbInstance {
         name: "db".to_owned(),
         process: "db".to_owned(),
         id: 7,
         zone: "a".to_owned(),
-        listener: Listener { host: "a".to_owned(), address, external },
+        listener: Listener { host: "a".to_owned(), address, external: false },
         slot: 0,
         tier: 1,
         parameters: parameters.iter().map(|name| ((*name).to_owned(), "1".to_owned())).collect(),
@@ -133,51 +138,59 @@ fn settle(host: &Fake, files: &Files, task: Option<(&Instance, InstanceAction)>)
 
 #[test]
 fn wherever_the_agent_is_killed_each_request_takes_effect_exactly_once() {
-    for (external, kill_at) in
-        [false, true].into_iter().flat_map(|it| (0..20).map(move |n| (it, n)))
-    {
+    for kill_at in 0..20 {
         let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
-        let (files, before) = (Files::new(dir.path()), u32::from(external));
-        *host.state() = State {
-            pid: external.then_some(1),
-            starts: before,
-            kill_at: Some(kill_at),
-            ..State::default()
-        };
+        let files = Files::new(dir.path());
+        host.state().kill_at = Some(kill_at);
         for (reboots, action, starts) in [(0, Run, 1), (1, Run, 2), (1, Stop, 2), (1, Run, 3)] {
-            let report = settle(&host, &files, Some((&instance(external, reboots, &[]), action)));
+            let report = settle(&host, &files, Some((&instance(reboots, &[]), action)));
             let found = (report.pid.is_some(), report.reboots, host.state().starts, report.problem);
-            assert_eq!(found, (action == Run, reboots, starts, None), "{external} {kill_at}");
+            assert_eq!(found, (action == Run, reboots, starts, None), "{kill_at}");
         }
         settle(&host, &files, None);
         let state = host.state();
-        assert_eq!((state.pid.is_some(), state.has_files), (external, external));
+        assert_eq!((state.pid.is_some(), state.has_files), (false, false));
         assert_eq!(files.all_started(), []);
     }
 }
 
 #[test]
-fn a_dead_daemon_is_restarted_unless_dev_up_owns_it_and_one_that_keeps_failing_is_reported() {
-    for external in [false, true] {
+fn a_dead_daemon_is_restarted_unless_it_is_held_and_one_that_keeps_failing_is_reported() {
+    for is_held in [false, true] {
         let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
-        let (files, instance) = (Files::new(dir.path()), instance(external, 0, &[]));
+        let (files, instance) = (Files::new(dir.path()), instance(0, &[]));
         host.state().pid = Some(1);
         settle(&host, &files, Some((&instance, Run)));
         assert_eq!(host.state().starts, 0, "adopted");
-        *host.state() = State { exits_at_once: true, ..State::default() };
+        *host.state() = State { exits_at_once: true, is_held, ..State::default() };
         let problem = settle(&host, &files, Some((&instance, Run))).problem.expect("reported");
         assert!(
-            problem.contains(if external { "dev start" } else { "bad parameter" }),
+            problem.contains(if is_held { "dev start db" } else { "bad parameter" }),
             "{problem}"
         );
-        assert_eq!(host.state().starts == 0, external);
+        assert_eq!(host.state().starts == 0, is_held);
     }
+}
+
+#[test]
+fn a_daemon_starts_at_the_first_step_after_its_hold() {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
+    let (files, instance) = (Files::new(dir.path()), instance(0, &[]));
+    let (mut supervisor, now) = (Supervisor::new(&host, &files, "db"), Instant::now());
+    supervisor.step(Some((&instance, Run)), now);
+    *host.state() = State { is_held: true, ..State::default() };
+    supervisor.step(Some((&instance, Run)), now);
+    assert_eq!(supervisor.failure().map(|failure| failure.cause), Some(Cause::Held));
+    host.state().is_held = false;
+    supervisor.step(Some((&instance, Run)), now);
+    assert!(supervisor.report().pid.is_some());
+    assert_eq!((supervisor.failure(), &supervisor.report().problem), (None, &None));
 }
 
 #[test]
 fn a_repeated_failure_gets_a_cause_that_is_about_one_place() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
-    let (files, mut instance) = (Files::new(dir.path()), instance(false, 0, &[]));
+    let (files, mut instance) = (Files::new(dir.path()), instance(0, &[]));
     *host.state() = State { exits_at_once: true, is_port_taken: true, ..State::default() };
     let (mut supervisor, mut now) = (Supervisor::new(&host, &files, "db"), Instant::now());
     let mut cause_after = |steps: u32, instance: &Instance| {
@@ -201,7 +214,7 @@ fn a_client_prevents_a_pause_and_only_a_static_or_removed_parameter_needs_a_rebo
     let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
     let files = Files::new(dir.path());
     let settle = |reboots, parameters: &[&str], action| {
-        settle(&host, &files, Some((&instance(false, reboots, parameters), action)))
+        settle(&host, &files, Some((&instance(reboots, parameters), action)))
     };
     settle(0, &[], Run);
     assert!(!settle(0, &["dynamic"], Run).pending_reboot);
@@ -219,10 +232,10 @@ fn a_client_prevents_a_pause_and_only_a_static_or_removed_parameter_needs_a_rebo
 fn a_refused_parameter_is_reported_by_every_agent_until_it_is_removed() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), Fake::default());
     let files = Files::new(dir.path());
-    settle(&host, &files, Some((&instance(false, 0, &[]), Run)));
+    settle(&host, &files, Some((&instance(0, &[]), Run)));
     let problem = |parameters: &[&str]| {
         let (mut supervisor, wanted) =
-            (Supervisor::new(&host, &files, "db"), instance(false, 0, parameters));
+            (Supervisor::new(&host, &files, "db"), instance(0, parameters));
         supervisor.step(Some((&wanted, Run)), Instant::now());
         let report = supervisor.parameters().expect("it has been started");
         assert!(report.is_about(&wanted.parameters));

@@ -74,9 +74,10 @@ fn moves<'a>(
     known: &'a DbCluster,
     next: &'a DbCluster,
 ) -> impl Iterator<Item = (&'a DbInstance, &'a DbInstance)> {
-    next.instances.iter().filter(|new| !new.listener.external).filter_map(|new| {
+    next.instances.iter().filter_map(|new| {
         let old = known.instances.iter().find(|old| old.process == new.process)?;
-        ((&old.listener, old.slot) != (&new.listener, new.slot)).then_some((old, new))
+        (!old.listener.external && (&old.listener, old.slot) != (&new.listener, new.slot))
+            .then_some((old, new))
     })
 }
 
@@ -98,7 +99,6 @@ impl Service {
         let before = known.into_iter().flat_map(|known| &known.instances);
         let removed =
             before.filter(|one| cluster.instances.iter().all(|kept| kept.process != one.process));
-        let removed = removed.filter(|one| !one.listener.external);
         let removed: Vec<String> = removed.map(|one| one.process.clone()).collect();
         let mut moved = Vec::new();
         for (old, new) in known.into_iter().flat_map(|known| moves(known, &cluster)) {
@@ -195,10 +195,6 @@ impl Service {
         let now = Instant::now();
         let heard = inner.clusters.reports.agents.entry(host.name.clone());
         heard.or_insert_with(|| (HostHeartbeat::default(), now)).1 = now;
-        if let Some(external) = &registration.external {
-            let changed = hosts::external(&inner.fleet(), &host.name, external)?;
-            changed.map_or(Ok(()), |cluster| self.commit_cluster(&mut inner, cluster))?;
-        }
         self.advance(&mut inner)?;
         Ok(inner.state.cluster.to_string())
     }

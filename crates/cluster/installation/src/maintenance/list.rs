@@ -1,12 +1,12 @@
 //! The hosts and their states. JSON field names are a contract with scripts.
 
-use registry::{Client, HostMark};
+use registry::{Client, HostMark, HostStatus, NODE_SILENT_MS};
 use serde::Serialize;
 
 use super::drain::is_running;
 use super::handover::instances;
 use crate::client::remote::{self, RemoteHost};
-use crate::client::report::ServiceReport;
+use crate::client::report::{HostReport, ServiceReport};
 
 /// A host, as `sixfold host list` shows it.
 #[derive(Debug, Serialize)]
@@ -32,23 +32,47 @@ pub struct HostSummary {
     pub problems: Vec<String>,
 }
 
+struct Observation {
+    state: &'static str,
+    problems: Vec<String>,
+    report: Option<HostReport>,
+}
+
+/// A host that stands for several zones, as in a development cluster, has no host service. Its agent speaks for it.
+fn observe(hosts: &[RemoteHost], agents: &[HostStatus]) -> Vec<Observation> {
+    if let [agent] = agents
+        && agent.host.zones.len() > 1
+    {
+        let (state, problems) = match agent.seen_ms_ago {
+            Some(ms) if ms < NODE_SILENT_MS => ("up", Vec::new()),
+            _ => ("unreachable", vec!["its agent is not responding".to_owned()]),
+        };
+        return vec![Observation { state, problems, report: None }];
+    }
+    let of_report = |report: anyhow::Result<HostReport>| {
+        let problems = match &report {
+            Ok(report) => report.services.iter().filter_map(ServiceReport::problem).collect(),
+            Err(error) => vec![format!("{error:#}")],
+        };
+        let state = match &report {
+            Err(_) => "unreachable",
+            Ok(_) if problems.is_empty() => "up",
+            Ok(_) => "degraded",
+        };
+        Observation { state, problems, report: report.ok() }
+    };
+    remote::reports(hosts).into_iter().map(of_report).collect()
+}
+
 /// All hosts, or only one.
 pub fn list_hosts(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<HostSummary>> {
     let (mut hosts, marks) = (RemoteHost::all(control)?, control.host_marks()?);
     hosts.retain(|host| only.is_none_or(|only| host.name == only));
     let clusters = control.clusters()?;
+    let observations = observe(&hosts, &control.hosts()?);
     let mut listed = Vec::new();
-    for (host, report) in hosts.iter().zip(remote::reports(&hosts)) {
-        let problems = match &report {
-            Ok(report) => report.services.iter().filter_map(ServiceReport::problem).collect(),
-            Err(error) => vec![format!("{error:#}")],
-        };
-        let report = report.ok();
-        let observed = match &report {
-            None => "unreachable",
-            Some(_) if problems.is_empty() => "up",
-            Some(_) => "degraded",
-        };
+    for (host, Observation { state: observed, problems, report }) in hosts.iter().zip(observations)
+    {
         let mark = marks.iter().find(|(name, _)| *name == host.name).map(|(_, mark)| *mark);
         let own = clusters.iter().flat_map(instances);
         let own: Vec<_> = own.filter(|(record, _)| record.listener.host == host.name).collect();

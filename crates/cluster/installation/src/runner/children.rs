@@ -59,7 +59,7 @@ impl Children {
     }
 
     /// Starts a child in this directory, with its output appended to `log`.
-    pub fn spawn(&self, mut command: Command, dir: &Path, log: &Path) -> anyhow::Result<()> {
+    pub fn spawn(&self, mut command: Command, dir: &Path, log: &Path) -> anyhow::Result<Process> {
         // volatile: a log
         let file = OpenOptions::new().create(true).append(true).open(log);
         let file = file.with_context(|| format!("cannot open {}", log.display()))?;
@@ -70,7 +70,7 @@ impl Children {
             child.with_context(|| format!("cannot start {}", command.get_program().display()))?;
         let process = Process::of_child(child.id()).context("cannot find a child in /proc")?;
         self.lock().insert(dir.to_owned(), Some((process, Some(child))));
-        Ok(())
+        Ok(process)
     }
 
     /// Forgets a directory that no longer exists.

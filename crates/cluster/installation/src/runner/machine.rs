@@ -38,7 +38,7 @@ use super::clients::Clients;
 use super::key_copies::KeyCopies;
 use super::limits::Limits;
 use super::obstacles::Site;
-use super::options::{AgentOptions, DevelopmentCluster};
+use super::options::{AgentOptions, DevelopmentCluster, Preset};
 use super::resources::Inventory;
 use super::{certificates, sql, users};
 use crate::host::identity::{ensure_identity_at, instance_identity, reclaim_identity};
@@ -95,15 +95,19 @@ impl Host {
         for dir in [&logs, &router] {
             durable::create_dir_all(dir)?;
         }
-        let engines = engines::all().flat_map(|engine| engine.installed()).collect::<Vec<_>>();
-        if engines.is_empty() {
-            tracing::warn!("no database server is installed; this host only serves endpoints");
-        }
         let program = std::env::current_exe().context("cannot locate the sixfold executable")?;
         let (children, clients, issuing) = Default::default();
         let limits = if is_root() && development.is_none() { Limits::find() } else { Limits::NONE };
         let inventory =
             Inventory::new(options.instance_memory, development.is_some(), limits.are_enforced());
+        // Both run each installed server once.
+        let engines: Vec<_> = std::thread::scope(|scope| {
+            scope.spawn(|| inventory.get());
+            engines::all().flat_map(|engine| engine.installed()).collect()
+        });
+        if engines.is_empty() {
+            tracing::warn!("no database server is installed; this host only serves endpoints");
+        }
         Ok(Host {
             options,
             development,
@@ -148,7 +152,7 @@ impl Host {
         instance: &Instance,
     ) -> anyhow::Result<()> {
         let has_files = ca.is_some() || key_copies::directory(&self.dir(instance)).exists();
-        if !has_files || instance.record.listener.external || self.daemon(instance).is_none() {
+        if !has_files || self.daemon(instance).is_none() {
             return Ok(());
         }
         let (place, issuing) = (self.place(instance), self.issuing());
@@ -273,15 +277,31 @@ impl Host {
         self.instances.join(&instance.record.process)
     }
 
-    /// The development cluster, if that has started the instance.
-    fn owner(&self, instance: &Instance) -> Option<&dyn DevelopmentCluster> {
-        self.development.as_deref().filter(|_| instance.record.listener.external)
+    fn daemon(&self, instance: &Instance) -> Option<Process> {
+        self.children.find(&self.dir(instance))
     }
 
-    fn daemon(&self, instance: &Instance) -> Option<Process> {
-        match self.owner(instance) {
-            Some(development) => development.process(&instance.record.process),
-            None => self.children.find(&self.dir(instance)),
+    fn preset(&self, name: &str) -> anyhow::Result<Preset> {
+        self.development.as_ref().map_or_else(|| Ok(Preset::default()), |dev| dev.preset(name))
+    }
+
+    fn holds(&self, name: &str) -> bool {
+        self.development.as_ref().is_some_and(|development| development.is_held(name))
+    }
+
+    fn spawn(
+        &self,
+        name: &str,
+        preset: Preset,
+        mut command: Command,
+        dir: &Path,
+    ) -> anyhow::Result<()> {
+        command.args(preset.arguments).envs(preset.environment);
+        let log = self.log(preset.name.as_deref().unwrap_or(name));
+        let spawn = move || self.children.spawn(command, dir, &log);
+        match &self.development {
+            Some(development) => development.launch(name, Box::new(spawn)),
+            None => spawn().map(drop),
         }
     }
 
@@ -303,12 +323,16 @@ impl Host {
         role: &str,
         identity: &str,
         user: Option<&str>,
-        ip: IpAddr,
+        http: SocketAddr,
+        preset: &Preset,
     ) -> anyhow::Result<Command> {
         let mut command = Command::new(&self.program);
-        command.args([role, "--control", &self.options.control]).env_remove("SIXFOLD_TLS");
+        let control = preset.control.as_ref().unwrap_or(&self.options.control);
+        let http = preset.http.unwrap_or(http);
+        command.args([role, "--control", control, &format!("--http={http}")]);
+        command.env_remove("SIXFOLD_TLS");
         if let Some(ca) = &self.options.ca {
-            command.arg("--tls").arg(ensure_identity_at(ca, identity, user, Some(ip))?);
+            command.arg("--tls").arg(ensure_identity_at(ca, identity, user, Some(http.ip()))?);
         } else if let Some(dir) = &self.options.identity {
             command.arg("--tls").arg(dir);
         }
@@ -326,7 +350,6 @@ impl Host {
 
 impl Machine for Host {
     fn describe(&self) -> anyhow::Result<(HostSpec, Option<ExternalCluster>)> {
-        let external = self.development.as_deref().map(DevelopmentCluster::cluster).transpose()?;
         let mut reserved = vec![ROUTER_NAME.to_owned()];
         reserved.extend(self.development.iter().flat_map(|development| development.reserved()));
         let host = HostSpec {
@@ -336,7 +359,7 @@ impl Machine for Host {
             engines: self.engines.clone(),
             reserved,
         };
-        Ok((host, external))
+        Ok((host, None))
     }
 
     fn resources(&self) -> Option<Resources> {
@@ -345,41 +368,47 @@ impl Machine for Host {
     }
 
     fn keep_router(&self) -> anyhow::Result<()> {
-        if self.children.find(&self.router).is_some() || stopped_file(&self.options.dir).exists() {
+        if self.children.find(&self.router).is_some()
+            || stopped_file(&self.options.dir).exists()
+            || self.holds(ROUTER_NAME)
+        {
             return Ok(());
         }
         let (name, user) =
             (&self.options.name, self.options.router_user.as_deref().filter(|_| is_root()));
         let ip = self.options.addresses.iter().flat_map(|block| block.iter()).next();
         let ip = ip.context("the agent has no address")?;
-        let mut command = self.command("router", &format!("router/{name}"), user, ip)?;
-        command.args(["--host", name, "--http", &self.internal(ip, 0).to_string()]);
+        let preset = self.preset(ROUTER_NAME)?;
+        let identity = preset.name.clone().unwrap_or_else(|| format!("router/{name}"));
+        let mut command = self.command("router", &identity, user, self.internal(ip, 0), &preset)?;
+        command.args(["--host", name]);
         command.args(self.options.ca.is_some().then_some("--forward-client-address"));
         if let Some(user) = user.map(User::find).transpose()? {
             command.uid(user.uid).gid(user.gid);
         }
         tracing::info!("starting the router");
-        self.children.spawn(command, &self.router, &self.log(ROUTER_NAME))
+        self.spawn(ROUTER_NAME, preset, command, &self.router)
     }
 
     fn find(&self, instance: &Instance) -> Option<u32> {
         self.daemon(instance).map(|process| process.pid)
     }
 
+    fn is_held(&self, instance: &Instance) -> bool {
+        self.holds(&instance.record.process)
+    }
+
     fn start(&self, instance: &Instance) -> anyhow::Result<()> {
         let (record, place) = (&instance.record, self.place_for_start(instance)?);
-        if let Some(development) = self.owner(instance) {
-            return development.start(&record.process);
-        }
-        ensure!(!record.listener.external, "it belongs to a development cluster");
         ensure!(
             !stopped_file(&self.options.dir).exists(),
             "its host's instances are stopped; run `systemctl start sixfold-instances` there"
         );
         let (address, user) = (record.listener.address, &place.user);
         let identity = instance_identity(&instance.cluster, &record.process);
-        let mut command = self.command("compute", &identity, Some(user), address.ip())?;
         let [http, relay] = self.internal_of(instance);
+        let preset = self.preset(&record.process)?;
+        let mut command = self.command("compute", &identity, Some(user), http, &preset)?;
         let options = [
             ("name", record.process.clone()),
             ("volume", instance.cluster.clone()),
@@ -388,7 +417,6 @@ impl Machine for Host {
             ("az", record.zone.clone()),
             ("listen", address.ip().to_string()),
             ("port", address.port().to_string()),
-            ("http", http.to_string()),
             ("relay", relay.to_string()),
             ("user", user.clone()),
         ];
@@ -418,13 +446,13 @@ impl Machine for Host {
         if let Some(size) = size {
             command = self.limits.wrap(command, &cgroup_name(instance), size)?;
         }
-        self.children.spawn(command, dir, &self.log(&record.process))
+        self.spawn(&record.process, preset, command, dir)
     }
 
     fn stop(&self, instance: &Instance) -> anyhow::Result<()> {
         children::stop(self.daemon(instance), &self.dir(instance))?;
         self.limits.remove(&cgroup_name(instance));
-        Ok(())
+        self.development.as_ref().map_or(Ok(()), |dev| dev.start(&instance.record.process))
     }
 
     fn remove(&self, instance: &Instance) -> anyhow::Result<()> {
@@ -445,7 +473,8 @@ impl Machine for Host {
     }
 
     fn forget_identity(&self, instance: &Instance) -> anyhow::Result<()> {
-        let Some(ca) = &self.options.ca else { return Ok(()) };
+        let is_shared = self.preset(&instance.record.process)?.shares_identity;
+        let Some(ca) = self.options.ca.as_ref().filter(|_| !is_shared) else { return Ok(()) };
         let identity = instance_identity(&instance.cluster, &instance.record.process).parse()?;
         Ok(tls::Authority::open(ca)?.remove_directory(&identity)?)
     }
@@ -474,14 +503,8 @@ impl Machine for Host {
     }
 
     fn reload(&self, instance: &Instance, changed: Vec<String>) -> anyhow::Result<bool> {
-        match self.owner(instance) {
-            // Its command line names no file of parameters.
-            Some(_) => Ok(changed.is_empty()),
-            None => {
-                let place = self.place(instance);
-                sql::reload(&self.with_key_copies(instance, &place)?, place, changed)
-            }
-        }
+        let place = self.place(instance);
+        sql::reload(&self.with_key_copies(instance, &place)?, place, changed)
     }
 
     fn set_up(&self, instance: &Instance) -> anyhow::Result<()> {

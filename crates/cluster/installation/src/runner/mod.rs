@@ -22,5 +22,7 @@ mod users;
 
 pub use children::{ROUTER_NAME, is_service};
 pub use options::{AgentOptions, DevelopmentCluster};
+#[doc(hidden)]
+pub use options::{Preset, Spawn};
 pub use pod::run_pod;
 pub use start::start_agent;

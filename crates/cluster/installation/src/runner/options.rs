@@ -1,5 +1,7 @@
 //! What an agent is told when it starts.
 
+use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use agent::Instance;
@@ -47,26 +49,62 @@ pub struct AgentOptions {
     pub(crate) server_certificate: Option<PathBuf>,
 }
 
-/// A development cluster, as its agent sees it. `dev up` runs that cluster's members, and the agent shows them.
+/// What `dev up` has chosen for one of the processes that its agent starts.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Preset {
+    /// For the router: the name of its log and of its identity.
+    pub name: Option<String>,
+    /// Where it reaches the control plane.
+    pub control: Option<String>,
+    /// Where it serves its metrics.
+    pub http: Option<SocketAddr>,
+    pub arguments: Vec<OsString>,
+    pub environment: Vec<(String, OsString)>,
+    /// Whether a process in another region may have the same identity.
+    pub shares_identity: bool,
+}
+
+/// A development cluster, as its agent sees it. A process goes by its daemon's name, or is [`super::ROUTER_NAME`].
 pub trait DevelopmentCluster: Send + Sync {
     /// The directories of the instances and of the logs.
     fn directories(&self) -> anyhow::Result<(PathBuf, PathBuf)>;
 
-    /// The names that members have, or may get.
+    /// The names that `dev up` gives to processes.
     fn reserved(&self) -> Vec<String>;
 
-    /// The members on the main volume.
+    /// The writer endpoint and the instances of `main`. The agent does not ask for them.
     fn cluster(&self) -> anyhow::Result<ExternalCluster>;
 
-    /// A member's process.
+    /// A process, if it runs.
     fn process(&self, name: &str) -> Option<Process>;
 
-    /// Has `dev up` start a member.
+    /// Lets the agent start a process that `dev kill` has left down.
     fn start(&self, name: &str) -> anyhow::Result<()>;
 
     /// An instance's client authentication rules, if they are not the agent's.
     fn hba(&self, instance: &Instance) -> Option<PathBuf>;
 
-    /// The options of `dev up` that apply to an instance which the agent starts.
+    /// The options of `dev up` that apply to an instance and are not in its record.
     fn options(&self, instance: &Instance) -> anyhow::Result<Vec<String>>;
+
+    /// Whether `dev kill` has left the process down.
+    #[doc(hidden)]
+    fn is_held(&self, _name: &str) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
+    fn preset(&self, _name: &str) -> anyhow::Result<Preset> {
+        Ok(Preset::default())
+    }
+
+    /// Calls `spawn` unless the process is held, and notes its id.
+    #[doc(hidden)]
+    fn launch(&self, _name: &str, spawn: Spawn<'_>) -> anyhow::Result<()> {
+        spawn().map(drop)
+    }
 }
+
+#[doc(hidden)]
+pub type Spawn<'a> = Box<dyn FnOnce() -> anyhow::Result<Process> + 'a>;

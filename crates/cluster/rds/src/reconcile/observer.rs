@@ -160,7 +160,7 @@ fn observe_cluster(control: &Client, old: Option<&ClusterStatus>, now: &ClusterS
             new.id == record.id && (&new.listener, new.slot) != (&record.listener, record.slot)
         };
         if let Some(new) = now.cluster.instances.iter().find(has_moved)
-            && let Some(note) = LAST_MOVE.text(&new.annotations).filter(|_| !new.listener.external)
+            && let Some(note) = LAST_MOVE.text(&new.annotations)
         {
             let message = format!("DB instance {note}");
             Source::instance(cluster, &new.name).record(control, "recovery", &message);

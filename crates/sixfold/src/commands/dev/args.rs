@@ -15,13 +15,13 @@ use admin::engines::EngineRef;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DevCommand {
-    /// Start six storage nodes, the control plane, a writer and a router, or resume an existing cluster.
+    /// Start six storage nodes, the control plane and an agent with the cluster `main`, or resume them.
     Up(Box<UpArgs>),
     /// Print the shell commands that set the RDS API's address, region and access key for AWS's clients.
     Env(EnvArgs),
-    /// Start an instance on another volume, such as a restored one, and wait until it is ready.
+    /// Serve another volume, such as a restored one, on 127.0.0.1; short for `cluster create --existing-volume`.
     Serve(ServeArgs),
-    /// Kill or signal a process; for an instance, both its daemon and PostgreSQL.
+    /// Kill or signal a process; for an instance, both its daemon and its server. The agent leaves it down.
     Kill(KillArgs),
     /// Restart a process that is down, and wait until it is ready.
     Start(StartArgs),
@@ -151,16 +151,16 @@ pub(crate) struct DevBackup {
   sixfold dev serve before-drop --port 6000
   sixfold dev serve before-drop --stop
 
-The instance runs until it is stopped or `dev up` ends.")]
+The cluster lasts until it is stopped or `dev up` ends; the volume stays.")]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub dir: DirArg,
     /// The volume.
     pub volume: String,
-    /// PostgreSQL's port.
+    /// Port of the writer endpoint.
     #[arg(long, required_unless_present = "stop", value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
-    /// Stop the volume's instance and delete its cache.
+    /// Delete the cluster and keep the volume.
     #[arg(long, conflicts_with = "port")]
     pub stop: bool,
     /// Print JSON.
@@ -196,7 +196,7 @@ pub(crate) struct DevNodes {
 pub(crate) struct KillArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router`, `control`, or `primary`
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router`, `control`, or `primary`
     /// for the instance that is the writer now.
     pub name: String,
     /// Signal to send.
@@ -208,13 +208,13 @@ pub(crate) struct KillArgs {
 #[command(after_help = "Examples:
   sixfold dev start c1
   sixfold dev start east               every process of that region that is down
-  sixfold dev start writer --no-wait
+  sixfold dev start local-1 --no-wait
 
 It does not wait while the process needs others that are down, or for a region's instances.")]
 pub(crate) struct StartArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router` or `control`.
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router` or `control`.
     pub name: String,
     /// Return as soon as the process exists.
     #[arg(long)]
@@ -223,11 +223,11 @@ pub(crate) struct StartArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  sixfold dev kill writer && sixfold dev wipe writer && sixfold dev start writer")]
+  sixfold dev kill local-1 && sixfold dev wipe local-1 && sixfold dev start local-1")]
 pub(crate) struct NameArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (`writer`, `replica-1`...), `router` or `control`.
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router` or `control`.
     pub name: String,
 }
 

@@ -7,7 +7,6 @@ use std::io::Write as _;
 use anyhow::Context as _;
 use args::{DevCommand, EnvArgs, ServeArgs, SignalName, Switch, UpArgs};
 use local::{Fault, Layout, Serving, UpOptions};
-use registry::local_names::daemon;
 use serde_json::json;
 
 use crate::output::print_result;
@@ -19,7 +18,7 @@ pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
         DevCommand::Env(args) => print_environment(args),
         DevCommand::Serve(args) => serve(args),
         DevCommand::Start(args) => {
-            print_result(&local::start(&args.dir.dir, &daemon(&args.name), !args.no_wait)?)
+            print_result(&local::start(&args.dir.dir, &args.name, !args.no_wait)?)
         }
         DevCommand::Kill(args) => {
             let fault = match args.signal {
@@ -28,9 +27,9 @@ pub(crate) fn run(command: &DevCommand) -> anyhow::Result<()> {
                 SignalName::Cont => Fault::Cont,
                 SignalName::Term => Fault::Term,
             };
-            local::kill(&args.dir.dir, &daemon(&args.name), fault, |sent| println!("{sent}"))
+            local::kill(&args.dir.dir, &args.name, fault, |sent| println!("{sent}"))
         }
-        DevCommand::Wipe(args) => print_result(&local::wipe(&args.dir.dir, &daemon(&args.name))?),
+        DevCommand::Wipe(args) => print_result(&local::wipe(&args.dir.dir, &args.name)?),
     }
 }
 

@@ -20,6 +20,11 @@ pub(crate) fn run(args: &FailoverArgs) -> anyhow::Result<()> {
         return print_result(&json!({ "failover": done }).to_string());
     }
     let Switchover { from, to, epoch, ms, .. } = done;
+    let records = client.cluster(name).map(|status| status.cluster.instances).unwrap_or_default();
+    let [from, to] = [from, to].map(|daemon| {
+        let record = records.iter().find(|record| record.process == daemon);
+        record.map_or(daemon, |record| record.name.clone())
+    });
     print_result(&format!(
         "promoted {to} to writer of volume {name}, replacing {from} (epoch {epoch}, {ms} ms)"
     ))

@@ -6,7 +6,7 @@ use crate::cli::{DirArg, VolumeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
-    /// Add a replica to a running development cluster, and wait until it is ready.
+    /// Add a replica to a development cluster; short for `cluster add-instance main`.
     #[command(after_help = "Examples:
   sixfold replica add
   sixfold replica add replica-7
@@ -14,9 +14,9 @@ pub(crate) enum ReplicaCommand {
 A replica copies no data and accepts queries within seconds. In an installation, add one with
 `sixfold cluster add-instance`.")]
     Add(AddArgs),
-    /// Stop a development cluster's replica and delete its cache.
+    /// Remove a development cluster's replica; short for `cluster remove-instance main`.
     #[command(after_help = "Example:
-  sixfold replica remove replica-1")]
+  sixfold replica remove local-2")]
     Remove(RemoveArgs),
     /// List a volume's replicas with their replay position and lag.
     #[command(after_help = "Examples:

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use local::Layout;
-use registry::local_names::daemon;
 use serde_json::json;
 
 use crate::cli::cluster::is_installed_host;
@@ -19,16 +18,12 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
     match command {
         ReplicaCommand::Add(args) => {
             let layout = development_cluster(&args.dir.dir, is_installed_host(), "add-instance")?;
-            print_result(&local::add_replica(
-                &layout,
-                args.name.as_deref().map(daemon),
-                !args.no_wait,
-            )?)
+            print_result(&local::add_replica(&layout, args.name.clone(), !args.no_wait)?)
         }
         ReplicaCommand::Remove(args) => {
             let layout =
                 development_cluster(&args.dir.dir, is_installed_host(), "remove-instance")?;
-            local::remove_replica(&layout, &daemon(&args.name))?;
+            local::remove_replica(&layout, &args.name)?;
             print_result(&format!("removed {}", args.name))
         }
         ReplicaCommand::List(args) => {

@@ -3,7 +3,7 @@
 pub(crate) mod args;
 
 use admin::settings::{Setting, SettingState};
-use local::{Layout, WRITER};
+use local::Layout;
 use registry::Client;
 use serde_json::json;
 
@@ -52,9 +52,8 @@ fn row_of(setting: &Setting) -> Vec<String> {
 
 fn reset(args: &ResetArgs) -> anyhow::Result<()> {
     let layout = Layout::new(&args.dir.dir)?;
-    // `dev up` starts this instance first.
     let instance = match layout.saved_file().exists() {
-        true => layout.require()?.instance(WRITER),
+        true => local::writer_dir(&layout)?,
         false => layout.dir,
     };
     let lines = compute::server::reset::request(&instance, &args.names)?;

@@ -38,7 +38,8 @@ pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
     let mut rows = vec![row(["process", "role", "az", "pid", "address", "state"])];
     rows.extend(report.processes.iter().map(|p| {
         let az = p.az.as_deref().unwrap_or("-");
-        row([&p.name, &p.role, az, &optional(p.pid), &p.address, p.node_state.unwrap_or(&p.state)])
+        let name = p.instance_name.as_ref().unwrap_or(&p.name);
+        row([name, &p.role, az, &optional(p.pid), &p.address, p.node_state.unwrap_or(&p.state)])
     }));
     table(&mut out, &rows);
     for process in &report.processes {
@@ -127,10 +128,16 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
         let (pid, daemon) = (optional(i.pid), optional(i.daemon_pid));
         let replayed = i.replay_lsn.as_deref().unwrap_or("-");
         let lag = i.lag_ms.map_or_else(|| "-".to_owned(), |lag| format!("{lag} ms"));
-        row([&i.name, &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, &i.state])
+        row([name_of(i), &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, &i.state])
     }));
     table(out, &rows);
-    for Instance { name, hold, waiting_for, fitness, .. } in instances {
+    let renamed = instances.iter().filter(|instance| name_of(instance) != instance.name);
+    let renamed: Vec<_> = renamed.map(|of| format!("{} is `{}`", name_of(of), of.name)).collect();
+    if !renamed.is_empty() {
+        out.push_str(&format!("in logs, metrics and SQL, {}\n", renamed.join(", ")));
+    }
+    for instance @ Instance { hold, waiting_for, fitness, .. } in instances {
+        let name = name_of(instance);
         if let Some(found) = fitness {
             let verdict = if found.is_unfit { "is unfit" } else { "cannot serve everything" };
             let causes = InstanceFitness::summarize(&found.causes);
@@ -145,6 +152,10 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
             out.push_str(&format!("{name} is still starting: {reason}; {remedy}\n"));
         }
     }
+}
+
+fn name_of(instance: &Instance) -> &str {
+    instance.instance_name.as_ref().unwrap_or(&instance.name)
 }
 
 fn optional(number: Option<u32>) -> String {

@@ -95,8 +95,7 @@ fn a_record_is_finished_by_a_restarted_daemon_and_left_out_on_a_new_host() -> Re
     let cluster = Cluster::up(options(&[]))?;
     let md5 = create_row(&mut cluster.connect()?, 150)?;
     let update = stop_within_an_update(&cluster)?;
-    signal(cluster.pid("writer")?, libc::SIGKILL);
-    cluster.wait_until("the daemon is seen dead", |_| cluster.pid("writer").is_err())?;
+    cluster.kill_daemon("writer")?;
     cluster.start("writer")?;
     update.join().expect("no panic").context("the session outlives its daemon")?;
 

@@ -33,11 +33,15 @@ pub(super) fn action(fleet: &Fleet<'_>, cluster: &DbCluster, own: &DbInstance) -
     };
     let goes_first = || {
         first(fleet, cluster).is_none_or(|first| {
-            first.name == own.name || fleet.report(first).is_some_and(|it| it.problem.is_some())
+            first.name == own.name
+                || fleet.report(first).is_some_and(|it| it.problem.is_some())
+                || fleet.is_unresponsive(first)
         })
     };
     match cluster.phase {
         _ if own.transition == Some(DbState::Deleting) => InstanceAction::Remove,
+        // It lacks the parameters that its instances have run with (rule C68).
+        _ if cluster.external => InstanceAction::Wait,
         ClusterPhase::Stopped => stop(InstanceAction::Stop),
         ClusterPhase::Paused => stop(InstanceAction::Pause),
         _ if fleet.is_out_of_service(&own.listener.host) => stop(InstanceAction::Stop),
@@ -85,7 +89,7 @@ pub(crate) fn routes(
         let is_open = cluster.phase == ClusterPhase::Running && !lacks_master(cluster);
         all.writer.iter_mut().chain(&mut all.replicas).for_each(|server| server.ready &= is_open);
         for endpoint in &cluster.endpoints {
-            let own = endpoint.listeners.iter().filter(|it| it.host == host && !it.external);
+            let own = endpoint.listeners.iter().filter(|it| it.host == host);
             routes.extend(own.map(|listener| Route {
                 cluster: cluster.name.clone(),
                 id: cluster.id,

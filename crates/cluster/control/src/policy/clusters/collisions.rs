@@ -20,9 +20,8 @@ fn repeated<T: Ord + Copy>(all: impl Iterator<Item = T>) -> BTreeSet<T> {
     all.filter(|one| !seen.insert(*one)).collect()
 }
 
-/// An instance of `sixfold dev up` has none.
-fn slot(instance: &DbInstance) -> Option<(&str, u16)> {
-    (!instance.listener.external).then_some((instance.listener.host.as_str(), instance.slot))
+fn slot(instance: &DbInstance) -> (&str, u16) {
+    (&instance.listener.host, instance.slot)
 }
 
 impl<'a> Collisions<'a> {
@@ -30,7 +29,7 @@ impl<'a> Collisions<'a> {
         let clusters = || fleet.records.clusters.values();
         Collisions {
             addresses: repeated(clusters().flat_map(listeners).map(|listener| listener.address)),
-            slots: repeated(clusters().flat_map(|cluster| &cluster.instances).filter_map(slot)),
+            slots: repeated(clusters().flat_map(|cluster| &cluster.instances).map(slot)),
         }
     }
 
@@ -42,7 +41,7 @@ impl<'a> Collisions<'a> {
         for at in 0..cluster.instances.len() {
             let instance = &cluster.instances[at];
             let may_collide = self.addresses.contains(&instance.listener.address)
-                || slot(instance).is_some_and(|slot| self.slots.contains(&slot));
+                || self.slots.contains(&slot(instance));
             if let Some(place) = may_collide.then(|| own_place(fleet, cluster, at)).flatten() {
                 fleet.move_instance(cluster, at, place, "another record had the same ports");
             }
@@ -51,8 +50,7 @@ impl<'a> Collisions<'a> {
             let before = cluster.endpoints[at].listeners.clone();
             let mut kept = before.clone();
             kept.retain(|listener| {
-                listener.external
-                    || !self.addresses.contains(&listener.address)
+                !self.addresses.contains(&listener.address)
                     || !is_outranked(fleet, cluster, at, listener.address)
             });
             if kept != before {
@@ -67,8 +65,7 @@ impl<'a> Collisions<'a> {
 /// A place for an instance that shares its own and is known not to run. It keeps what it does not share.
 fn own_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<Place> {
     let instance = &cluster.instances[at];
-    let report =
-        fleet.report(instance).filter(|it| it.pid.is_none() && slot(instance).is_some())?;
+    let report = fleet.report(instance).filter(|it| it.pid.is_none())?;
     // Otherwise its agent is about to start it, and its server may have outlived the daemon.
     let stays_down = match actions::action(fleet, cluster, instance) {
         InstanceAction::Run | InstanceAction::SetUp => report.problem.is_some(),
@@ -102,8 +99,7 @@ fn is_outranked(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize, address: Sock
     fleet.with(cluster).any(|other| {
         let mut instances = other.instances.iter().filter(|it| it.listener.address == address);
         let outranks = |(at, endpoint): (usize, &registry::DbEndpoint)| {
-            let mut same = endpoint.listeners.iter().filter(|it| it.address == address);
-            same.any(|listener| listener.external || rank(other, at) < own)
+            endpoint.listeners.iter().any(|it| it.address == address) && rank(other, at) < own
         };
         instances.any(|instance| fleet.is_ready(instance))
             || other.endpoints.iter().enumerate().any(outranks)

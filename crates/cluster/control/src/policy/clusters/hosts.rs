@@ -1,15 +1,10 @@
-//! A host's registration, and the records that come with it: a development cluster's own processes, and an agent's
-//! copies after the store was lost or rolled back (rule C64).
+//! A host's registration, and the copies of records that come with it after the store was lost or rolled back (rule C64).
 
-use registry::{
-    ClusterPhase, DbCluster, DbEndpoint, DbInstance, EndpointTarget, ExternalCluster, HostMark,
-    HostRegistration, Listener, NameSuffix, Parameters, Problem, ProblemCode, READER_ENDPOINT,
-    WRITER_ENDPOINT, local_names,
-};
+use registry::{DbCluster, HostMark, HostRegistration, NameSuffix, Problem, ProblemCode};
 use types::Az;
 
+use super::Fleet;
 use super::validate::{self, require};
-use super::{Fleet, requests};
 use crate::error::problem;
 use crate::policy::staleness;
 
@@ -22,6 +17,10 @@ pub(crate) fn check(fleet: &Fleet<'_>, registration: &HostRegistration) -> Resul
     let has_zones = !host.zones.is_empty() && host.zones.iter().all(is_zone);
     require(has_zones && !host.addresses.is_empty(), || {
         format!("host {name} needs a valid zone and at least one address")
+    })?;
+    require(registration.external.is_none(), || {
+        "`external` is for a `sixfold dev up` of an earlier release; stop that, and run it again with this one"
+            .to_owned()
     })?;
     if let Some(theirs) = registration.installation.filter(|theirs| *theirs != installation) {
         let message = format!(
@@ -81,67 +80,4 @@ pub(crate) fn recovered(fleet: &Fleet<'_>, registration: &HostRegistration) -> V
         }
     };
     registration.clusters.iter().filter_map(recover).collect()
-}
-
-/// The record of a development cluster's own processes, if it is new or has changed. Its host is registered.
-pub(crate) fn external(
-    fleet: &Fleet<'_>,
-    host: &str,
-    external: &ExternalCluster,
-) -> Result<Option<DbCluster>, Problem> {
-    let known = fleet.records.clusters.get(&external.name);
-    let volume = fleet.volumes.get(external.name.as_str());
-    let Some(volume) = volume.filter(|_| known.is_none_or(|known| known.external)) else {
-        return Ok(None);
-    };
-    let listener = |address| Listener { host: host.to_owned(), address, external: true };
-    let mut cluster = known.cloned().unwrap_or_else(|| DbCluster {
-        name: external.name.clone(),
-        id: (volume.id.0 >> 75) as u64,
-        phase: ClusterPhase::Running,
-        external: true,
-        endpoints: vec![DbEndpoint {
-            name: WRITER_ENDPOINT.to_owned(),
-            target: EndpointTarget::Writer,
-            listeners: Vec::new(),
-            annotations: Parameters::new(),
-        }],
-        ..DbCluster::default()
-    });
-    (cluster.engine, cluster.port) = (volume.engine.clone(), external.writer.port());
-    cluster.endpoints[0].listeners = vec![listener(external.writer)];
-    let is_listed = |process: &String| external.instances.iter().any(|(name, ..)| name == process);
-    cluster.instances.retain(|one| !one.listener.external || is_listed(&one.process));
-    for (process, zone, address) in &external.instances {
-        let is_free =
-            |name: &String| fleet.with(&cluster).all(|other| other.instance(name).is_none());
-        let name = local_names::of_daemon(process).filter(is_free);
-        if let Some(known) = cluster.instances.iter_mut().find(|one| one.process == *process) {
-            known.listener = listener(*address);
-            if let Some(name) = name.filter(|_| known.name == *process) {
-                known.name = name;
-            }
-            continue;
-        }
-        let is_taken = fleet.with(&cluster).any(|other| other.instance(process).is_some());
-        cluster.instances.push(DbInstance {
-            name: name.unwrap_or_else(|| {
-                if is_taken { format!("{}-{process}", external.name) } else { process.clone() }
-            }),
-            process: process.clone(),
-            id: 0,
-            zone: zone.clone(),
-            listener: listener(*address),
-            slot: 0,
-            tier: 1,
-            parameters: Parameters::new(),
-            reboots: 0,
-            transition: None,
-            annotations: Parameters::new(),
-        });
-    }
-    if cluster.endpoint(READER_ENDPOINT).is_none() {
-        requests::add_endpoint(fleet, &mut cluster, READER_ENDPOINT, EndpointTarget::Reader)?;
-    }
-    Ok((known != Some(&cluster)).then_some(cluster))
 }

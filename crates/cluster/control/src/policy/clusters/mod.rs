@@ -1,11 +1,12 @@
 //! Database clusters: from requests to records, and from records and reports to what each host does. Pure (rules
 //! C60 to C64).
 //!
-//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`] and [`object_names`]), [`sizing`], [`placement`], [`rename`], [`hosts`]
+//! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`] and [`object_names`]), [`sizing`], [`placement`], [`chosen_places`], [`rename`], [`hosts`]
 //! (registration), [`actions`] (what agents and routers are told), [`progress`], [`collisions`] and
 //! [`relocation`] (what the control plane changes itself), [`plan`] (those three for all clusters), [`status`].
 
 pub(crate) mod actions;
+mod chosen_places;
 mod collisions;
 pub(crate) mod hosts;
 mod object_names;
@@ -193,6 +194,14 @@ impl<'a> Fleet<'a> {
         })
     }
 
+    /// Whether the daemon that runs has stopped sending heartbeats. Its agent sees no problem in that.
+    fn is_unresponsive(&self, instance: &DbInstance) -> bool {
+        let pid = self.report(instance).and_then(|report| report.pid);
+        self.instances.get(&instance.process).is_some_and(|(beat, at)| {
+            pid == Some(beat.daemon_pid) && self.since(Some(*at)) >= DOWN_AFTER
+        })
+    }
+
     /// Whether it does not run, as far as can be told.
     fn is_down(&self, instance: &DbInstance) -> bool {
         match self.is_responsive(&instance.listener.host) {
@@ -225,7 +234,7 @@ fn is_master_pending(cluster: &DbCluster) -> bool {
 
 /// Whether clients could not log in yet.
 fn lacks_master(cluster: &DbCluster) -> bool {
-    is_master_pending(cluster) && cluster.master_applied == 0 && !cluster.external
+    is_master_pending(cluster) && cluster.master_applied == 0
 }
 
 #[cfg(test)]

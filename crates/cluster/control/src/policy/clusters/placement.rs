@@ -80,7 +80,7 @@ impl Fleet<'_> {
         let mut used = self.used(own);
         for cluster in self.with(own) {
             let writer = cluster.endpoint(WRITER_ENDPOINT);
-            if writer.is_some_and(|it| !cluster.external && !self.is_covered(&it.listeners, host)) {
+            if writer.is_some_and(|it| !self.is_covered(&it.listeners, host)) {
                 let reserved = free_address(host, cluster.port, &used);
                 used.extend(reserved);
             }
@@ -117,16 +117,13 @@ impl Fleet<'_> {
         let has =
             |host: &HostSpec| host.addresses.iter().any(|it| it.contains(listener.address.ip()));
         let is_removed = self.has_mark(&listener.host, HostMark::Removed);
-        listener.external || !is_removed && self.records.hosts.get(&listener.host).is_none_or(has)
+        !is_removed && self.records.hosts.get(&listener.host).is_none_or(has)
     }
 
     /// The listeners that an endpoint should have, if they are not those that it has: one in every zone with a
     /// responsive host. A writer endpoint listens only on the cluster's port.
     pub(super) fn better_listeners(&self, cluster: &DbCluster, at: usize) -> Option<Vec<Listener>> {
         let endpoint = &cluster.endpoints[at];
-        if endpoint.listeners.iter().any(|listener| listener.external) {
-            return None;
-        }
         let mut listeners = endpoint.listeners.clone();
         listeners.retain(|listener| self.is_valid(listener));
         let mut hosts: Vec<_> =
@@ -153,8 +150,8 @@ impl Fleet<'_> {
             };
             let listener = |address| Listener { host: host.name.clone(), address, external: false };
             listeners.extend(address.map(listener));
+            listeners.sort_by_key(|listener| listener.address.port() != cluster.port);
         }
-        listeners.sort_by_key(|listener| listener.address.port() != cluster.port);
         (!listeners.is_empty() && listeners != endpoint.listeners).then_some(listeners)
     }
 
@@ -258,7 +255,7 @@ impl Fleet<'_> {
         })
     }
 
-    fn free_slot(&self, cluster: &DbCluster, host: &str, avoided: &[u16]) -> u16 {
+    pub(super) fn free_slot(&self, cluster: &DbCluster, host: &str, avoided: &[u16]) -> u16 {
         let all = self.with(cluster).flat_map(|cluster| &cluster.instances);
         let here = all.filter(|instance| instance.listener.host == host);
         let taken: BTreeSet<u16> = here.map(|it| it.slot).chain(avoided.iter().copied()).collect();

@@ -12,7 +12,7 @@ use super::{Fleet, progress, relocation};
 /// what an earlier one gives up.
 pub(crate) fn plan(mut fleet: Fleet<'_>) -> BTreeMap<String, DbCluster> {
     let (records, collisions) = (fleet.records, Collisions::find(&fleet));
-    for known in records.clusters.values() {
+    for known in records.clusters.values().filter(|known| !known.external) {
         let mut next = known.clone();
         collisions.repair(&fleet, &mut next);
         relocation::relocate(&fleet, &mut next);

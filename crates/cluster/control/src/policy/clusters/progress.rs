@@ -104,9 +104,7 @@ fn new_place(fleet: &Fleet<'_>, cluster: &DbCluster, at: usize) -> Option<(Place
     let instance = &cluster.instances[at];
     let is_lost =
         fleet.is_lost(&instance.listener.host) && fleet.heartbeat(&instance.process).is_none();
-    let why = if instance.listener.external {
-        return None;
-    } else if is_lost {
+    let why = if is_lost {
         "the host stopped responding"
     } else if !fleet.is_valid(&instance.listener) {
         "the host or the address was removed"

@@ -122,6 +122,7 @@ fn choose(
                 (has_tried_enough || here.is_none()).then(|| leave(avoided, Vec::new()));
             Some((elsewhere.flatten().or(here)?, why))
         }
+        Cause::Held => None,
         _ if !may_leave => None,
         Cause::Address | Cause::Server | Cause::Directory => {
             Some((leave(avoided, Vec::new())?, why))

@@ -25,9 +25,6 @@ pub(crate) fn volumes(
     let named = |wanted: &str| {
         Vec::from_iter(all().filter(|volume| NameSuffix::split(&volume.name).0 == wanted))
     };
-    require(!cluster.external, || {
-        format!("cluster {name} belongs to `sixfold dev up` and cannot be renamed")
-    })?;
     if fleet.records.clusters.contains_key(to) || !named(to).is_empty() {
         return Err(problem(
             ProblemCode::InUse,

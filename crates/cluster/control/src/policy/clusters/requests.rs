@@ -7,9 +7,9 @@ use registry::{
     DbState, EndpointTarget, InstanceSpec, Problem, ProblemCode, READER_ENDPOINT, WRITER_ENDPOINT,
 };
 
-use super::Fleet;
 use super::placement::Place;
 use super::validate::{self, invalid, require, shown};
+use super::{Fleet, chosen_places};
 use crate::error::problem;
 use crate::policy::engines::check_engine;
 use crate::policy::global::{check_independent, check_takes_master};
@@ -157,12 +157,6 @@ fn apply(
         },
         ClusterChange::Start => start(cluster),
         ClusterChange::Delete { keep_volume } => {
-            require(!cluster.external, || {
-                format!(
-                    "cluster {} belongs to `sixfold dev up` and cannot be deleted",
-                    cluster.name
-                )
-            })?;
             check_unprotected(cluster)?;
             if let Some(volume) = fleet.volume(cluster).filter(|_| !keep_volume) {
                 check_independent(fleet.state, volume.id, "deleted")?;
@@ -178,10 +172,6 @@ fn apply(
             let at = position(cluster, &name)?;
             let is_resized = WANTED_SIZE.is_edited_by(&annotations);
             let instance = &mut cluster.instances[at];
-            let is_sized = WANTED_SIZE.set_by(&annotations).is_some();
-            require(!is_sized || !instance.listener.external, || {
-                format!("{name} belongs to `sixfold dev up`, and takes no class")
-            })?;
             instance.tier = tier.unwrap_or(instance.tier);
             if let Some(parameters) = parameters {
                 instance.parameters = parameters;
@@ -201,7 +191,17 @@ fn apply(
             instance.reboots += 1;
             instance.transition = Some(DbState::Rebooting);
         }
-        ClusterChange::RemoveInstance(name) => remove_instance(cluster, &name)?,
+        ClusterChange::RemoveInstance(name) => {
+            instance(cluster, &name)?.transition = Some(DbState::Deleting);
+        }
+        ClusterChange::PlaceEndpoint { name, listener } => {
+            chosen_places::place_endpoint(fleet, cluster, &name, listener)?;
+        }
+        ClusterChange::PlaceInstance { process, spec, listener } => {
+            require_started(cluster)?;
+            let at = chosen_places::ensure_instance(fleet, cluster, process, spec, request)?;
+            listener.map_or(Ok(()), |to| chosen_places::place_instance(fleet, cluster, at, to))?;
+        }
         ClusterChange::PutEndpoint { name, target, annotations } => {
             let endpoint = put_endpoint(fleet, cluster, &name, target)?;
             annotate(&mut endpoint.annotations, annotations);
@@ -234,7 +234,7 @@ fn check_unprotected(cluster: &DbCluster) -> Result<(), Problem> {
 /// stopped or paused one has no instance that would show the volume to be in use.
 pub(crate) fn check_volume_deletion(cluster: &DbCluster, force: bool) -> Result<(), Problem> {
     check_unprotected(cluster)?;
-    if force || cluster.external {
+    if force {
         return Ok(());
     }
     let message = format!(
@@ -268,7 +268,7 @@ fn require_started(cluster: &mut DbCluster) -> Result<(), Problem> {
     }
 }
 
-fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
+pub(super) fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
     let message = format!("cluster {} has no {kind} `{}`", cluster.name, shown(name));
     problem(ProblemCode::NotFound, message)
 }
@@ -313,7 +313,7 @@ fn rename_instance(
     Ok(())
 }
 
-fn add_instance(
+pub(super) fn add_instance(
     fleet: &Fleet<'_>,
     cluster: &mut DbCluster,
     spec: InstanceSpec,
@@ -342,22 +342,13 @@ fn add_instance(
     validate::cluster(cluster)
 }
 
-fn remove_instance(cluster: &mut DbCluster, name: &str) -> Result<(), Problem> {
-    let instance = instance(cluster, name)?;
-    require(!instance.listener.external, || {
-        format!("{name} belongs to `sixfold dev up`; `sixfold replica remove` removes its replicas")
-    })?;
-    instance.transition = Some(DbState::Deleting);
-    Ok(())
-}
-
 fn check_custom(name: &str) -> Result<(), Problem> {
     require(![WRITER_ENDPOINT, READER_ENDPOINT].contains(&name), || {
         format!("every cluster has the endpoint {name}, which cannot be changed or removed")
     })
 }
 
-pub(super) fn add_endpoint(
+fn add_endpoint(
     fleet: &Fleet<'_>,
     cluster: &mut DbCluster,
     name: &str,

@@ -1,6 +1,7 @@
 //! The states of a cluster and its instances, from the record and the reports.
 
 use registry::kubernetes;
+use registry::start_failures::Cause;
 use registry::{
     ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceState, InstanceStatus,
     Listener,
@@ -19,14 +20,13 @@ enum Listening {
 fn listening(
     fleet: &Fleet<'_>,
     cluster: &str,
-    Listener { host, address, external }: &Listener,
+    Listener { host, address, .. }: &Listener,
 ) -> Listening {
     let own = fleet.reports.routers.get(&kubernetes::router_name(host, cluster));
     let address = &own.map_or(*address, |_| kubernetes::router_address(*address));
     let router = own.or(fleet.reports.routers.get(host));
     let router = router.filter(|(_, at)| fleet.since(Some(*at)) < DOWN_AFTER);
     match router.and_then(|(it, _)| it.listeners.iter().find(|(known, _)| known == address)) {
-        _ if *external => Listening::Open,
         Some((_, None)) => Listening::Open,
         Some((_, Some(problem))) => Listening::Failed(format!("host {host}: {problem}")),
         None if fleet.is_responsive(host) => Listening::NotYet,
@@ -117,6 +117,10 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
         .and_then(|document| document.value.as_str());
     if let Some(namespace) = namespace {
         registry::annotations::NAMESPACE.set(&mut cluster.annotations, Some(namespace.to_owned()));
+    }
+    for instance in &mut cluster.instances {
+        let is_held = fleet.failure(instance).is_some_and(|(it, _)| it.cause == Cause::Held);
+        registry::annotations::HELD.set(&mut instance.annotations, is_held.then_some(true));
     }
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);

@@ -504,3 +504,77 @@ fn whatever_names_are_accepted_give_every_cluster_its_own_objects_and_dns_names(
     }
     assert!(clashes > 0, "no name has clashed");
 }
+
+#[test]
+fn an_instance_does_not_wait_for_a_writer_that_hangs() {
+    let mut world = World::new("0/24");
+    world.create("main", None, &["one", "two"]).expect("created");
+    world.obey();
+    world.instances.values_mut().for_each(|(beat, _)| "opening".clone_into(&mut beat.state));
+    assert_eq!(world.actions(), [InstanceAction::Run, InstanceAction::Wait]);
+    world.now += DOWN_AFTER;
+    world.reports.agents.values_mut().for_each(|(_, at)| *at = world.now);
+    assert_eq!(world.actions(), [InstanceAction::Run, InstanceAction::Run]);
+}
+
+fn listener(address: &str) -> registry::Listener {
+    let address = address.parse().expect("valid");
+    registry::Listener { host: "a".to_owned(), address, external: false }
+}
+
+fn place_endpoint(name: &str, address: &str) -> ClusterChange {
+    ClusterChange::PlaceEndpoint { name: name.to_owned(), listener: listener(address) }
+}
+
+fn place_instance(process: &str, address: &str) -> ClusterChange {
+    let spec = InstanceSpec { name: format!("of-{process}"), ..Default::default() };
+    let listener = Some(listener(address));
+    ClusterChange::PlaceInstance { process: process.to_owned(), spec, listener }
+}
+
+#[test]
+fn chosen_places_stay_and_every_endpoint_keeps_a_listener_on_the_clusters_port() {
+    let mut world = World::new("0/24");
+    world.records.hosts.retain(|name, _| name == "a");
+    world.create("main", None, &[]).expect("created");
+    let changes = vec![
+        place_endpoint("writer", "10.0.0.9:6000"),
+        place_endpoint("reader", "10.0.0.9:6001"),
+        place_instance("writer", "10.0.0.9:7000"),
+    ];
+    for request in [1, 2] {
+        world.change(request, changes.clone()).expect("placed");
+        world.obey();
+        let addresses: Vec<_> = world.addresses().iter().map(ToString::to_string).collect();
+        assert_eq!(addresses, ["10.0.0.9:6000", "10.0.0.9:6001", "10.0.0.1:6000", "10.0.0.9:7000"]);
+    }
+    assert_eq!((world.main().port, &*world.main().instances[0].process), (6000, "writer"));
+
+    world.create("other", Some(8000), &["taken"]).expect("created");
+    for (change, code) in [
+        (place_endpoint("writer", "10.0.0.1:8000"), ProblemCode::InUse),
+        (place_endpoint("writer", "10.9.9.9:6000"), ProblemCode::Invalid),
+        (place_endpoint("nowhere", "10.0.0.9:6002"), ProblemCode::NotFound),
+        (place_instance("taken", "10.0.0.9:7001"), ProblemCode::InUse),
+        (place_instance("longer-than-fifteen", "10.0.0.9:7001"), ProblemCode::Invalid),
+    ] {
+        assert_eq!(world.change(3, vec![change.clone()]), Err(code), "{change:?}");
+    }
+}
+
+#[test]
+fn the_record_of_an_earlier_dev_up_is_neither_run_nor_moved_until_it_is_converted() {
+    let mut world = World::new("0/24");
+    world.create("main", None, &["one"]).expect("created");
+    let mut earlier = DbCluster { external: true, ..world.main().clone() };
+    earlier.instances[0].listener =
+        registry::Listener { external: true, ..listener("127.0.0.1:1") };
+    world.store(Some(earlier));
+    assert_eq!(world.actions(), [InstanceAction::Wait]);
+    assert!(plan::plan(world.fleet()).is_empty());
+    let changes =
+        vec![place_endpoint("writer", "10.0.0.9:5432"), place_instance("one", "10.0.0.9:7000")];
+    world.change(1, changes).expect("converted");
+    assert_eq!(world.actions(), [InstanceAction::Run]);
+    assert_eq!(world.main().instances[0].listener, listener("10.0.0.9:7000"));
+}

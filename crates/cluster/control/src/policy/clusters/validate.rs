@@ -81,12 +81,6 @@ pub(super) fn cluster(cluster: &DbCluster) -> Result<(), Problem> {
         require(seconds >= AUTO_PAUSE_SECONDS_MIN, || {
             format!("auto-pause needs at least {AUTO_PAUSE_SECONDS_MIN} seconds")
         })?;
-        require(!cluster.external, || {
-            format!(
-                "{} belongs to `sixfold dev up` and cannot pause; create another cluster",
-                cluster.name
-            )
-        })?;
     }
     require(cluster.instances.len() <= INSTANCES_MAX, || {
         format!("a cluster has at most {INSTANCES_MAX} instances; remove one first")
