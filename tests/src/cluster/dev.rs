@@ -150,6 +150,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives `dev up` no further arguments from its next start on.
+    pub fn forget_arguments(&mut self) {
+        self.options.arguments.clear();
+    }
+
     /// Gives `dev up` more arguments from its next start on.
     pub fn add_arguments(&mut self, arguments: &[&str]) {
         self.options.arguments.extend(arguments.iter().map(ToString::to_string));

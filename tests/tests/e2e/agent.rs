@@ -132,8 +132,11 @@ fn a_cluster_outlives_its_agent_and_the_control_plane_pauses_wakes_and_is_delete
 
 #[test]
 fn main_is_an_ordinary_cluster_and_dev_up_changes_only_what_it_is_told() -> Result<()> {
-    let mut dev = Cluster::up(Options::default())?;
-    let writer = endpoint(&run(&dev, "show main", &[])?, "writer")?;
+    let mut dev = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    let main = run(&dev, "show main", &[])?;
+    ensure!(all_available(&main), "ready too early: {main:#}");
+    dev.sixfold(&["replica", "remove", "local-2"])?;
+    let writer = endpoint(&main, "writer")?;
     dev.connect()?.batch_execute("create table t as select 7 as n")?;
     let main = run(&dev, "modify main --set work_mem=8MB", &[])?;
     ensure!(main["instances"][0]["pending_reboot"] == false, "{main:#}");
@@ -155,6 +158,7 @@ fn main_is_an_ordinary_cluster_and_dev_up_changes_only_what_it_is_told() -> Resu
     ensure!(!failed.status.success() && said.contains("does not keep"), "{said}");
 
     dev.move_to_other_ports()?;
+    dev.forget_arguments();
     dev.resume()?;
     let main = until(&dev, "main", "it resumes", all_available)?;
     let instances = main["instances"].as_array().context("instances")?;
@@ -196,6 +200,11 @@ mod full {
 
         run(&dev, "stop main", &[])?;
         ensure!(dev.pid("writer").is_err(), "the writer still runs");
+        for words in [&["status"][..], &["failover"], &["dev", "start", "local-1"]] {
+            let output = dev.try_sixfold(words)?;
+            let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+            ensure!(said.contains("cluster main is stopped"), "{said}");
+        }
         let main = run(&dev, "start main", &[])?;
         ensure!(all_available(&main) && main["instances"][0]["role"] == "writer", "{main:#}");
 

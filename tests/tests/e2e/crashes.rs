@@ -167,6 +167,7 @@ fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
             Ok(std::fs::read_to_string(&log)?.matches("promoting this replica").count())
         };
         let (daemon, before, begun) = (cluster.pid(new)?, told()?, Instant::now());
+        cluster.hold(new)?;
         cluster.kill(old, "KILL")?;
         while told()? == before {
             ensure!(begun.elapsed() < PATIENCE, "{new} is not told to take over");

@@ -41,4 +41,6 @@ pub use front_end::{FrontEnd, Limits, Overrides, aws_identifier_rule, is_aws_ide
 #[doc(hidden)]
 pub use progress::Log;
 pub use progress::{Progress, Terminal, wait_for};
+#[doc(hidden)]
+pub use switchover::instance_name;
 pub use switchover::{Switchover, switch_over, switch_over_with};

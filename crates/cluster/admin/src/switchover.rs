@@ -65,6 +65,14 @@ pub fn switch_over_with(
     wait(client, volume, (&begun, is_any_welcome), started, progress)
 }
 
+/// The name that a daemon's instance has in its cluster, or else the daemon's own.
+#[doc(hidden)]
+pub fn instance_name(client: &Client, cluster: &str, daemon: &str) -> String {
+    let records = client.cluster(cluster).into_iter().flat_map(|status| status.cluster.instances);
+    let mut own = records.filter(|record| record.process == daemon);
+    own.next().map_or_else(|| daemon.to_owned(), |record| record.name)
+}
+
 /// Waits until the chosen instance is the writer, or with `is_any_welcome` any other than the old one.
 fn wait(
     client: &Client,
@@ -74,6 +82,7 @@ fn wait(
     progress: &dyn Progress,
 ) -> anyhow::Result<Switchover> {
     let SwitchBegun { from, to, epoch } = begun;
+    let shown = |daemon: &str| instance_name(client, &volume.name, daemon);
     let (mut told, mut cancelled) = (started, None::<Instant>);
     while started.elapsed() < OVER_WITHIN {
         // Without an answer nothing is known; it goes on all the same.
@@ -112,9 +121,9 @@ fn wait(
             told = Instant::now();
             let phase = if now.is_some_and(|now| now.epoch > *epoch) {
                 let writer = now.and_then(|now| now.writer.as_ref());
-                format!("promoting {}", writer.unwrap_or(to))
+                format!("promoting {}", shown(writer.unwrap_or(to)))
             } else {
-                format!("stopping {from}")
+                format!("stopping {}", shown(from))
             };
             progress.say(&format!("{phase} ({} s)", started.elapsed().as_secs()));
         }

@@ -1,4 +1,4 @@
-//! What `dev up` changes of the cluster `main` (rule V14).
+//! What `dev up` changes of the cluster `main` (rule V400).
 
 use registry::annotations::{self, ENCODING, Edits, ICU_LOCALE, LOCALE};
 use registry::{

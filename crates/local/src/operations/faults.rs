@@ -54,8 +54,8 @@ fn kill_member(
 ) -> anyhow::Result<()> {
     let saved = layout.require()?;
     let primary = if name == PRIMARY { Some(primary(&saved)?) } else { None };
-    let name = primary.as_deref().unwrap_or(name);
-    let member = find(layout, &saved, name)?;
+    let member = find(layout, &saved, primary.as_deref().unwrap_or(name))?;
+    let name = if primary.is_some() { member.shown_name() } else { name };
     let look = || member.processes(layout);
     let ends = matches!(signal, Fault::Kill | Fault::Term);
     // Without a process, the agent may be about to start one.

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use admin::{Terminal, wait_for};
+use agent::Files;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use registry::{Client, ClusterPhase, DbState, InstanceAction, NodeState};
+use registry::{Assignment, Client, ClusterPhase, DbCluster, DbState, InstanceAction, NodeState};
 use system::processes::Process;
 use system::say;
 
@@ -42,6 +43,7 @@ fn start_member(layout: &Layout, name: &str, waits: bool) -> anyhow::Result<Stri
     }
     ask(layout, &Request::Ping)?;
     let earlier = pid_text(layout, &member.name);
+    check_is_wanted(layout, &member)?;
     let was_running = member.process(layout).is_some();
     holds::release(layout, &member.name)?;
     let process = wait_for_agent(layout, &member, &earlier, waits)?;
@@ -50,6 +52,21 @@ fn start_member(layout: &Layout, name: &str, waits: bool) -> anyhow::Result<Stri
         Some(_) if was_running => format!("{name} is already running{}", process_note(process)),
         Some(_) => format!("started {name}{}", process_note(process)),
     })
+}
+
+/// Refuses an instance of a cluster that the agent knows to be stopped or paused.
+fn check_is_wanted(layout: &Layout, member: &Member) -> anyhow::Result<()> {
+    let all = Files::new(&layout.agent()).clusters();
+    let Some(DbCluster { name, phase, .. }) = all.iter().find(|known| member.is_in(&known.name))
+    else {
+        return Ok(());
+    };
+    let state = match phase {
+        ClusterPhase::Stopped => "stopped",
+        ClusterPhase::Paused => "paused",
+        _ => return Ok(()),
+    };
+    bail!("cluster {name} is {state}; run `sixfold cluster start {name}`")
 }
 
 pub(crate) fn process_note(process: Option<Process>) -> String {
@@ -164,20 +181,11 @@ fn delay(layout: &Layout, saved: &Saved, member: &Member) -> anyhow::Result<Dela
     let Some(assignments) = polled.ok().and_then(|polled| polled.content) else {
         return Ok(Delay::Control);
     };
-    let Some(own) = assignments.iter().find(|known| known.actions.contains_key(&member.name))
-    else {
-        return Ok(Delay::None);
+    let waits = |own: &Assignment| {
+        own.cluster.phase == ClusterPhase::Running
+            && own.actions.get(&member.name) == Some(&InstanceAction::Wait)
     };
-    let name = &own.cluster.name;
-    match own.cluster.phase {
-        ClusterPhase::Stopped | ClusterPhase::Paused => {
-            bail!("cluster {name} is stopped; run `sixfold cluster start {name}`")
-        }
-        ClusterPhase::Running if own.actions[&member.name] == InstanceAction::Wait => {
-            Ok(Delay::Writer)
-        }
-        _ => Ok(Delay::None),
-    }
+    Ok(if assignments.iter().any(waits) { Delay::Writer } else { Delay::None })
 }
 
 /// Waits until the process is ready, and fails if it exits. If it needs a process that is down, says so and returns:

@@ -1,4 +1,4 @@
-//! Has the agent run the cluster `main`, and waits until that takes writes (rule V14).
+//! Has the agent run the cluster `main`, and waits until that takes writes (rule V400).
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ const WRITING_SPARES: usize = quorum::can_lose(types::COPIES);
 /// A cluster that is shown as failed for so long does not start.
 const FAILED_AFTER: Duration = Duration::from_secs(10);
 /// The database works without its replicas, so `dev up` waits for them no longer.
-const SETTLES_WITHIN: Duration = Duration::from_secs(60);
+const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 
 /// The cluster in this run.
 pub(crate) struct Main {
@@ -238,7 +238,7 @@ impl Main {
         supervisor.layout.save(saved)
     }
 
-    /// Waits until the cluster is shown as it is, and every replica has a daemon. Returns the writer's directory.
+    /// Waits until every instance is available or has failed. Returns the writer's directory.
     pub fn settle(&self, supervisor: &mut Supervisor) -> anyhow::Result<PathBuf> {
         let begun = Instant::now();
         loop {
@@ -246,12 +246,11 @@ impl Main {
             let is_late = begun.elapsed() > SETTLES_WITHIN;
             if is_late {
                 say(&format!(
-                    "warning: not all instances have started; see `sixfold cluster show {}`",
+                    "warning: not all instances are ready yet; see `sixfold cluster show {}`",
                     self.name
                 ));
             }
-            let is_settled = status.as_ref().is_some_and(|it| is_settled(&supervisor.layout, it));
-            if is_settled || is_late || signals::requests() > 0 {
+            if status.as_ref().is_some_and(is_settled) || is_late || signals::requests() > 0 {
                 let writer = status.as_ref().and_then(|status| {
                     status.cluster.instances.get(writer_position(status).unwrap_or(0))
                 });
@@ -266,14 +265,12 @@ fn writer_position(status: &ClusterStatus) -> Option<usize> {
     status.instances.iter().position(|instance| instance.is_writer)
 }
 
-fn is_settled(layout: &Layout, status: &ClusterStatus) -> bool {
-    let mut all = status.cluster.instances.iter().zip(&status.instances);
-    !matches!(status.state, DbState::Modifying | DbState::Creating)
-        && all.all(|(record, seen)| match seen.state {
-            DbState::Deleting => false,
-            DbState::Creating | DbState::Starting => {
-                !seen.is_writer && Process::from_file(&layout.pid_file(&record.process)).is_some()
-            }
-            _ => true,
-        })
+fn is_settled(status: &ClusterStatus) -> bool {
+    let is_changing = |state| {
+        matches!(
+            state,
+            DbState::Creating | DbState::Starting | DbState::Modifying | DbState::Deleting
+        )
+    };
+    !is_changing(status.state) && !status.instances.iter().any(|seen| is_changing(seen.state))
 }

@@ -115,6 +115,11 @@ fn a_switchover_whose_replica_fails_meanwhile_reports_the_writer_that_results() 
             let is_chosen = |name: &&str| log.contains(&format!("switchover to {name} requested"));
             ["replica-1", "replica-2"].into_iter().find(is_chosen).context("no order yet")
         })?;
+        // Before that, the switchover would only be cancelled.
+        eventually(|| {
+            let log = std::fs::read_to_string(log.with_file_name("writer.log"))?;
+            log.contains("stepping down").then_some(()).context("the writer has no order yet")
+        })?;
         cluster.kill(chosen, "TERM")?;
         switching.join().ok().context("it panicked")?
     })?;

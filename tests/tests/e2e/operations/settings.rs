@@ -183,10 +183,10 @@ mod full {
         let dev = Cluster::up(Options::with(&["--backup", &url, "--set=work_mem=9MB"]))?;
         sixfold(&dev, "cluster modify main --set temp_buffers=10MB --set lock_timeout=4min")?;
         sixfold(&dev, "cluster reboot main writer")?;
-        assert_eq!(shown(&dev, "main", "work_mem")?, ["9MB command_line effective"]);
+        assert_eq!(shown(&dev, "main", "work_mem")?, ["9MB cluster_parameter effective"]);
         sixfold(&dev, "snapshot create before")?;
         sixfold(&dev, "cluster modify main --unset lock_timeout")?;
-        assert!(sixfold(&dev, "settings show lock_timeout")?.contains("needs a reboot"));
+        assert!(sixfold(&dev, "settings show lock_timeout")?.contains("needs a restart; now 4min"));
         sixfold(&dev, "cluster reboot main writer")?;
         sixfold(&dev, "volume rewind main --snapshot before")?;
         let names = "work_mem temp_buffers lock_timeout";

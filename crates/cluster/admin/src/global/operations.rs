@@ -92,10 +92,13 @@ pub fn switch_over(
         _ => error.into(),
     })?;
     // The primary takes some seconds to notice that a region is gone, and would stop its writer for nothing.
-    database.region(to).map_err(|error| match error.code() {
-        Some(ProblemCode::NotReady) => anyhow!("{error}. {} stays the primary", view.region),
-        _ => error.into(),
-    })?;
+    // It refuses by itself while regions have diverged, which matters more.
+    if view.regions.iter().all(|region| !region.conflict) {
+        database.region(to).map_err(|error| match error.code() {
+            Some(ProblemCode::NotReady) => anyhow!("{error}. {} stays the primary", view.region),
+            _ => error.into(),
+        })?;
+    }
     let (lost_slots, warning) = slots_left_behind(&control, &view);
     if let Some(warning) = warning {
         progress.warn(&warning);

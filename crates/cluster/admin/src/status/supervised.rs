@@ -94,7 +94,15 @@ pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
     let (instances, endpoints) = if volume == own.volume {
         (local_instances(&own.members, &told, status.is_some()), own.endpoints.clone())
     } else {
-        let instances: Vec<_> = told.into_iter().map(instance_line).collect();
+        let mut instances: Vec<_> = told.into_iter().map(instance_line).collect();
+        let has_ended = |name: &str| {
+            own.members.iter().any(|member| member.name == name && member.process.is_none())
+        };
+        for line in instances.iter_mut().filter(|line| has_ended(&line.name)) {
+            line.pid = server(Path::new(&line.data_dir), line.pid).map(|process| process.pid);
+            line.daemon_pid = None;
+            "down".clone_into(&mut line.state);
+        }
         let endpoints = direct_endpoints(&instances);
         (instances, endpoints)
     };

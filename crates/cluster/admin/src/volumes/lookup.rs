@@ -12,7 +12,8 @@ pub(crate) fn lookup(control: &Client, name: &str) -> anyhow::Result<Option<Volu
 }
 
 /// Whether an import into this name has a volume.
-pub(crate) fn has_unfinished_import(control: &Client, name: &str) -> Result<bool, registry::Error> {
+#[doc(hidden)]
+pub fn has_unfinished_import(control: &Client, name: &str) -> Result<bool, registry::Error> {
     let is_staging = |volume: &VolumeInfo| {
         // A physical import into a new name looks like a restore.
         let is_restoring = volume.name.strip_suffix(registry::RESTORING_SUFFIX) == Some(name);

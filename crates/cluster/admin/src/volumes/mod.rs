@@ -12,8 +12,10 @@ mod writer;
 pub use activation::{activate, activation, copy_note, inactive_note, notice, subscriptions_note};
 pub use files::{Files, NodeFiles, wait_for_download};
 pub use lifecycle::{clone, create, delete};
+#[doc(hidden)]
+pub use lookup::has_unfinished_import;
 pub use lookup::{find, find_selected};
-pub(crate) use lookup::{has_unfinished_import, live_volume, lookup};
+pub(crate) use lookup::{live_volume, lookup};
 pub use replacement::{check_rewindable, check_same_database, check_servable, verify_replacement};
 pub(crate) use replacement::{served_volumes, warn_of_unclean_stop};
 pub use report::{Deleted, Group, Member, Volume, list, show};

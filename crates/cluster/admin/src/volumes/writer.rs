@@ -1,5 +1,6 @@
 //! Waits for a volume's writer after its name has moved (rule O2).
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -11,11 +12,13 @@ use crate::Progress;
 const READY_WITHIN: Duration = Duration::from_secs(180);
 /// An instance without a heartbeat for longer is not running.
 const SILENT_MS: u64 = 5_000;
+/// An instance that has been started so often does not get ready.
+const STARTS_MAX: usize = 3;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Waits until the volume takes writes, unless no instance runs on it and no agent is to start one. Fails if the
-/// instances that ran on it, or had its name, have exited.
+/// instances that ran on it, or had its name, have exited or keep exiting.
 pub fn wait_for_writer(
     control: &Client,
     volume: &VolumeInfo,
@@ -43,10 +46,14 @@ fn wait(
 ) -> anyhow::Result<()> {
     let begun = Instant::now();
     let (mut told, mut heard) = (begun, None);
+    let mut daemons = BTreeSet::new();
     while !has_ready_writer(control, volume) {
         if !is_served(control, volume, (begun, earlier), &mut heard).unwrap_or(true) {
             let Some(instance) = heard else { return Ok(()) };
             bail!("instance {instance} has exited without becoming the writer; see its log");
+        }
+        if let Some((instance, problem)) = keeps_exiting(control, volume, &mut daemons) {
+            bail!("instance {instance} keeps exiting without becoming the writer: {problem}");
         }
         ensure!(begun.elapsed() < READY_WITHIN && !progress.is_cancelled(), "see `sixfold status`");
         if told.elapsed() >= REPORT_EVERY {
@@ -56,6 +63,26 @@ fn wait(
         std::thread::sleep(POLL_EVERY);
     }
     Ok(())
+}
+
+/// An instance that its agent has started again and again on this volume, and the reason, once all of the cluster's have failed.
+/// `daemons` collects the processes that were heard. A failure from before the volume had its name does not count.
+fn keeps_exiting(
+    control: &Client,
+    volume: &VolumeInfo,
+    daemons: &mut BTreeSet<(String, u32)>,
+) -> Option<(String, String)> {
+    let beats = control.status_in_brief().ok()?.instances.into_iter().map(|heard| heard.heartbeat);
+    daemons
+        .extend(beats.filter(|beat| beat.volume == volume.id).map(|it| (it.name, it.daemon_pid)));
+    let status = control.cluster(&volume.name).ok()?;
+    if status.instances.iter().any(|instance| instance.state != registry::DbState::Failed) {
+        return None;
+    }
+    let starts = |process: &str| daemons.iter().filter(|(name, _)| name == process).count();
+    let mut all = status.cluster.instances.iter().zip(status.instances.iter());
+    let (_, failed) = all.find(|(record, _)| starts(&record.process) >= STARTS_MAX)?;
+    Some((failed.name.clone(), failed.problem.clone().unwrap_or_default()))
 }
 
 pub(crate) fn has_ready_writer(control: &Client, volume: &VolumeInfo) -> bool {

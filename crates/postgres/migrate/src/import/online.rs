@@ -412,21 +412,14 @@ impl<'a> Online<'a> {
         if let Some(left) = &left {
             self.context.discard(left.id)?;
         }
-        let dropped = self.connect().and_then(|mut server| {
-            // Not an error, since a cancellation may be repeated.
-            if left.is_none() && server.slot_retains()?.is_none() {
-                self.context.say(&format!(
-                    "warning: there was nothing to cancel: volume {} has no unfinished import, and the source no slot for one",
-                    self.destination.name
-                ));
-            }
-            server.drop_slot()
-        });
+        let dropped = self.connect().and_then(|mut server| server.drop_slot());
         dropped.with_context(|| {
-            format!(
-                "the unfinished volume is gone, but the source may still have slot {}",
-                self.slot
-            )
+            let volume = if left.is_some() {
+                "the unfinished volume is gone"
+            } else {
+                "there is no unfinished volume"
+            };
+            format!("{volume}, but the source may still have slot {}", self.slot)
         })
     }
 }

@@ -43,8 +43,8 @@ pub(crate) enum DevCommand {
   sixfold dev up --dir new --restore-from s3://backups/demo --to-time 2026-03-01T14:02:30Z
   sixfold dev up --set shared_buffers=1GB --set max_connections=300
 
-Prints `ready: URL` once the cluster accepts writes, and stops everything on Ctrl-C or SIGTERM. Options that
-you leave out keep their values from the last run in the same directory.")]
+Prints `ready: URL` once the cluster accepts writes and its replicas are ready, and stops everything on Ctrl-C or
+SIGTERM. Options that you leave out keep their values from the last run in the same directory.")]
 pub(crate) struct UpArgs {
     #[command(flatten)]
     pub dir: DirArg,

@@ -34,6 +34,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         (_, true) => Comparison::Again,
         _ => Comparison::Following,
     };
+    let has_begun = !args.cancel || admin::volumes::has_unfinished_import(&context.control, name)?;
     let (value, text) = match admin::operation::import(
         context.clone(),
         source,
@@ -48,7 +49,13 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         ),
         Outcome::Cancelled => (
             json!({ "cancelled": { "name": name } }),
-            format!("cancelled the import into volume {name}"),
+            if has_begun {
+                format!("cancelled the import into volume {name}")
+            } else {
+                format!(
+                    "nothing to cancel: volume {name} has no unfinished import, and the source keeps nothing for one"
+                )
+            },
         ),
         Outcome::TakenOver => (
             json!({ "taken_over": { "name": name } }),

@@ -7,6 +7,7 @@ use admin::operation::Record;
 use admin::status::{self, Report};
 use anyhow::Context as _;
 use local::Layout;
+use registry::DbState;
 
 use self::args::StatusArgs;
 use crate::cli::ClusterArgs;
@@ -30,6 +31,13 @@ fn region(control: &registry::Client, report: &Report) -> Option<String> {
     super::global::report::summary(&control.global_of(id, None).ok()??)
 }
 
+/// Says so if the instances are down on purpose.
+pub(crate) fn stopped(control: &registry::Client, name: &str) -> Option<String> {
+    let state = control.cluster(name).ok()?.state;
+    let is_at_rest = matches!(state, DbState::Stopping | DbState::Stopped | DbState::Paused);
+    is_at_rest.then(|| format!("cluster {name} is {}", state.as_str()))
+}
+
 /// A line for each unfinished operation.
 fn operations(control: &registry::Client, name: &str) -> Vec<String> {
     let all = Record::of(control, name).unwrap_or_default();
@@ -50,6 +58,7 @@ pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<
     } else {
         let dependency = files.and_then(|files| files.dependency());
         let notes = dependency.into_iter().chain(region(&control, &report));
+        let notes = notes.chain(id.and_then(|_| stopped(&control, &args.volume)));
         let notes = notes.chain(id.map(|_| operations(&control, &args.volume)).unwrap_or_default());
         notes.fold(print::text(&report, page), |text, line| format!("{text}\n{line}"))
     };

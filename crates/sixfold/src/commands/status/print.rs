@@ -51,7 +51,12 @@ pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
     } else {
         summary(&mut out, report);
     }
-    instances(&mut out, &report.instances);
+    let mut lines = report.instances.clone();
+    // Only the control plane knows the roles.
+    if volume.id.is_none() {
+        lines.iter_mut().for_each(|line| "?".clone_into(&mut line.role));
+    }
+    instances(&mut out, &lines);
     out
 }
 

@@ -357,7 +357,7 @@ fn cancels_an_import(site: &Site) -> Result<()> {
         (0, 0, 0)
     );
     let again = ["import", "--volume", "moved", "--from", &source.url(), "--cancel"];
-    ensure!(Running::start(&site.cluster, &again)?.finish()?.contains("nothing to cancel"));
+    ensure!(site.cluster.sixfold(&again)?.starts_with("nothing to cancel"));
     Ok(())
 }
 

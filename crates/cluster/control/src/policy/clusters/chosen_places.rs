@@ -1,13 +1,10 @@
 //! Endpoints and instances at addresses, and with daemon names, that the caller chooses (rule C68).
 
-use registry::{
-    DbCluster, EndpointTarget, InstanceSpec, Listener, Problem, ProblemCode, RESTORE_WRITER,
-};
+use registry::{DbCluster, EndpointTarget, Listener, Problem, ProblemCode, RESTORE_WRITER};
 use types::NodeId;
 
 use super::Fleet;
 use super::placement::listeners;
-use super::requests::{add_instance, missing};
 use super::validate::{require, shown};
 use crate::error::problem;
 
@@ -31,12 +28,10 @@ fn check(fleet: &Fleet<'_>, cluster: &DbCluster, listener: &Listener) -> Result<
 pub(super) fn place_endpoint(
     fleet: &Fleet<'_>,
     cluster: &mut DbCluster,
-    name: &str,
+    at: usize,
     listener: Listener,
 ) -> Result<(), Problem> {
     check(fleet, cluster, &listener)?;
-    let at = cluster.endpoints.iter().position(|endpoint| endpoint.name == name);
-    let at = at.ok_or_else(|| missing(cluster, "endpoint", name))?;
     cluster.external = false;
     if cluster.endpoints[at].target == EndpointTarget::Writer {
         cluster.port = listener.address.port();
@@ -66,21 +61,15 @@ fn keep_to_port(fleet: &Fleet<'_>, cluster: &mut DbCluster, at: usize) {
     }
 }
 
-/// The position of the instance with this daemon name, which is added if the cluster has none.
-pub(super) fn ensure_instance(
+/// Refuses a name that a new daemon cannot have.
+pub(super) fn check_daemon_name(
     fleet: &Fleet<'_>,
-    cluster: &mut DbCluster,
-    process: String,
-    spec: InstanceSpec,
-    request: u64,
-) -> Result<usize, Problem> {
-    if let Some(at) = cluster.instances.iter().position(|known| known.process == process) {
-        cluster.instances[at].annotations.extend(spec.annotations);
-        return Ok(at);
-    }
+    cluster: &DbCluster,
+    process: &str,
+) -> Result<(), Problem> {
     let is_name = process.parse::<NodeId>().is_ok_and(|name| name.as_str() == process);
     require(is_name && process != RESTORE_WRITER, || {
-        format!("`{}` is not a valid name for a daemon", shown(&process))
+        format!("`{}` is not a valid name for a daemon", shown(process))
     })?;
     let has_it = |other: &&DbCluster| other.instances.iter().any(|known| known.process == process);
     if let Some(other) = fleet.with(cluster).find(has_it) {
@@ -88,10 +77,7 @@ pub(super) fn ensure_instance(
             format!("the name {process} belongs to an instance of cluster {}", other.name);
         return Err(problem(ProblemCode::InUse, message));
     }
-    add_instance(fleet, cluster, spec, request)?;
-    let at = cluster.instances.len() - 1;
-    cluster.instances[at].process = process;
-    Ok(at)
+    Ok(())
 }
 
 pub(super) fn place_instance(

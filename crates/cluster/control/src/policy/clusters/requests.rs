@@ -195,11 +195,13 @@ fn apply(
             instance(cluster, &name)?.transition = Some(DbState::Deleting);
         }
         ClusterChange::PlaceEndpoint { name, listener } => {
-            chosen_places::place_endpoint(fleet, cluster, &name, listener)?;
+            let at = cluster.endpoints.iter().position(|endpoint| endpoint.name == name);
+            let at = at.ok_or_else(|| missing(cluster, "endpoint", &name))?;
+            chosen_places::place_endpoint(fleet, cluster, at, listener)?;
         }
         ClusterChange::PlaceInstance { process, spec, listener } => {
             require_started(cluster)?;
-            let at = chosen_places::ensure_instance(fleet, cluster, process, spec, request)?;
+            let at = ensure_instance(fleet, cluster, process, spec, request)?;
             listener.map_or(Ok(()), |to| chosen_places::place_instance(fleet, cluster, at, to))?;
         }
         ClusterChange::PutEndpoint { name, target, annotations } => {
@@ -268,7 +270,7 @@ fn require_started(cluster: &mut DbCluster) -> Result<(), Problem> {
     }
 }
 
-pub(super) fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
+fn missing(cluster: &DbCluster, kind: &str, name: &str) -> Problem {
     let message = format!("cluster {} has no {kind} `{}`", cluster.name, shown(name));
     problem(ProblemCode::NotFound, message)
 }
@@ -313,7 +315,7 @@ fn rename_instance(
     Ok(())
 }
 
-pub(super) fn add_instance(
+fn add_instance(
     fleet: &Fleet<'_>,
     cluster: &mut DbCluster,
     spec: InstanceSpec,
@@ -340,6 +342,25 @@ pub(super) fn add_instance(
     fleet.grant(cluster, cluster.instances.len() - 1)?;
     // Stops an oversized request early.
     validate::cluster(cluster)
+}
+
+/// The position of the instance with this daemon name, which is added if the cluster has none.
+fn ensure_instance(
+    fleet: &Fleet<'_>,
+    cluster: &mut DbCluster,
+    process: String,
+    spec: InstanceSpec,
+    request: u64,
+) -> Result<usize, Problem> {
+    if let Some(at) = cluster.instances.iter().position(|known| known.process == process) {
+        cluster.instances[at].annotations.extend(spec.annotations);
+        return Ok(at);
+    }
+    chosen_places::check_daemon_name(fleet, cluster, &process)?;
+    add_instance(fleet, cluster, spec, request)?;
+    let at = cluster.instances.len() - 1;
+    cluster.instances[at].process = process;
+    Ok(at)
 }
 
 fn check_custom(name: &str) -> Result<(), Problem> {
