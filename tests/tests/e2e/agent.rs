@@ -213,6 +213,8 @@ mod full {
         until(&dev, "main", "it is listed", |it| named(&it["instances"], "local-2").is_ok())?;
         dev.sixfold(&["replica", "remove", "replica-1"])?;
         run(&dev, "stop main", &[])?;
+        let control = registry::Client::new(&dev.control_address()?);
+        control.mark_host("local", registry::HostMark::Drained, true)?;
         dev.down()?;
         dev.resume()?;
         until(&dev, "main", "it resumes", all_available)?;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use compute::server::directories::remove_instance;
 use registry::{
-    Client, ClusterChange, ClusterPhase, ClusterStatus, CreateVolume, DbState, Parameters,
-    ProblemCode, WithEngine,
+    Client, ClusterChange, ClusterPhase, ClusterStatus, CreateVolume, DbState, HostMark,
+    Parameters, ProblemCode, WithEngine,
 };
 use system::processes::Process;
 use system::{say, signals};
@@ -15,7 +15,7 @@ use system::{say, signals};
 use super::{agent, free_space, locale, ready};
 use crate::clusters::{main, requests};
 use crate::directory::layout::Layout;
-use crate::directory::names::{AGENT, CONTROL, MAIN_VOLUME, NODES, WRITER};
+use crate::directory::names::{AGENT, CONTROL, HOST, MAIN_VOLUME, NODES, WRITER};
 use crate::directory::saved::{Pending, Saved};
 use crate::members::member::log_tail;
 use crate::supervisor::parent::Supervisor;
@@ -42,6 +42,9 @@ pub(crate) fn start_agent(supervisor: &mut Supervisor) -> anyhow::Result<bool> {
     let saved = supervisor.saved.clone();
     let control = Client::new(saved.control());
     let is_stopped = retry(supervisor, "the control plane", || {
+        if control.host_marks()?.iter().any(|(_, mark)| *mark == HostMark::Drained) {
+            control.mark_host(HOST, HostMark::Drained, false)?;
+        }
         let all = control.clusters()?;
         for status in all.iter().filter(|status| is_served(&saved, status)) {
             let delete = ClusterChange::Delete { keep_volume: true };
@@ -112,10 +115,11 @@ fn ensure_volume(control: &Client, saved: &Saved) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// What is being deleted still has its names and ports.
+/// What is being deleted still has its names and ports. An earlier release's record does not change until it is converted.
 fn is_deleting(status: &ClusterStatus) -> bool {
     matches!(status.cluster.phase, ClusterPhase::Deleting { keep_volume: true })
         || status.cluster.name == MAIN_VOLUME
+            && !status.cluster.external
             && status.instances.iter().any(|instance| instance.state == DbState::Deleting)
 }
 
