@@ -8,13 +8,14 @@
 
 #[path = "../../crates/cluster/rds/src/protocol/mod.rs"]
 mod protocol;
-#[path = "../../crates/cluster/rds/src/time.rs"]
+#[path = "../../crates/storage/backup/src/time.rs"]
 mod time;
 
 use libfuzzer_sys::fuzz_target;
 use protocol::params::{Params, pairs};
 use protocol::signature::{Claim, Request};
 use protocol::{error::Error, xml};
+use time::Time;
 
 fuzz_target!(|input: &[u8]| {
     let mut lines = input.splitn(3, |byte| *byte == b'\n');
@@ -24,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
     let body = next();
     let query = &String::from_utf8_lossy(body);
     let request = Request { method: "POST", query, headers: &headers, body };
-    let now = time::Time::parse("2026-03-01T14:02:30Z").expect("a time");
+    let now: Time = "2026-03-01T14:02:30Z".parse().expect("a time");
     if let Ok(claim) = Claim::read(&request, "us-east-1", now) {
         assert!(claim.verify("another secret").is_err());
     }

@@ -320,6 +320,7 @@ impl Session {
     pub fn on_pause(&mut self) {}
 
     /// Whether nothing can happen until the replica has answered a complete request.
+    #[cfg(feature = "proxy")]
     pub(crate) fn awaits_only_replica(&self) -> bool {
         self.active == Side::Replica
             && !self.expected.is_empty()
