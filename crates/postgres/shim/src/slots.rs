@@ -111,8 +111,15 @@ pub fn saved() -> Result<(), i32> {
     }
     // SAFETY: the signatures are those of `xlog.h` and `xloginsert.h`. The server syncs this directory in a critical
     // section, with no record under construction. `MyWalSnd` is null or points at a pid, followed by the state.
+    // Marking takes the slot's spinlock, which is free during the sync.
     unsafe {
         let sender = *symbol(c"MyWalSnd")?.cast::<*const c_int>();
+        // L26: this save may follow the worker's mark, and precede the consumer's last confirmation.
+        if !sender.is_null()
+            && !symbol(c"MyReplicationSlot")?.cast::<*mut c_void>().read().is_null()
+        {
+            call!(c"ReplicationSlotMarkDirty"());
+        }
         let stopping = !sender.is_null() && sender.add(1).read_volatile() == SENDER_STOPPING;
         if stopping || call!(c"RecoveryInProgress"() -> bool) {
             return Ok(());
