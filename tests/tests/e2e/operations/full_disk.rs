@@ -291,9 +291,10 @@ mod full {
         drop(host.add_replica()?);
         host.disk.fill(true)?;
         host.wait_for(REPLICA, DISK_FULL, |full| full == 1.0)?;
-        for spare in ["shm/spare_wal.0", "shm/spare_wal.1"] {
-            std::fs::remove_file(host.disk.path().join(REPLICA).join(spare))?;
-            host.disk.fill(true)?;
+        // As when the server has taken them for its WAL.
+        let dir = host.disk.path().join(REPLICA);
+        for spare in ["spare_wal.0", "spare_wal.1"] {
+            std::fs::rename(dir.join("shm").join(spare), dir.join("pgdata/pg_wal").join(spare))?;
         }
         host.wait_for(REPLICA, RESIDENT, |bytes| bytes < 4e6)?;
         host.disk.fill(true)?;

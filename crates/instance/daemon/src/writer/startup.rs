@@ -12,7 +12,8 @@ use registry::{Client, InstanceHeartbeat, InstanceRole, VolumeInfo};
 use crate::process::disk::DiskWatch;
 use crate::roles::role::Candidate;
 
-const BEAT_EVERY: Duration = Duration::from_secs(1);
+/// A writer that opens its volume again has no connection to the nodes, and is taken for dead after half a second of silence.
+const BEAT_EVERY: Duration = Duration::from_millis(250);
 
 /// A writer's start that is under way.
 #[derive(Debug)]

@@ -140,6 +140,8 @@ pub(super) fn go_on(
     let (board, epoch) = (standby.board, volume.info.epoch);
     pulse.set(|beat| {
         (beat.role, beat.state) = (InstanceRole::Writer, "starting".to_owned());
+        // A writer without connections to the nodes is taken for dead sooner than a waiting heartbeat returns.
+        beat.wait_ms = 0;
     });
     beating.hurry();
     let replayed = replay(host, &mut standby, volume, &mut opening);
