@@ -2,7 +2,8 @@
 //! and its cache removed, when dropped.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use compute::server::directories::remove_instance;
 use engine::ScratchServer;
 use registry::{Client, VolumeInfo};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process};
 use system::privileges::{User, is_root};
 
@@ -68,6 +70,15 @@ fn last_lines(log: &Path) -> String {
     tail.lines().skip(skipped).map(|line| format!("  {line}\n")).collect()
 }
 
+/// A free port, and a socket that keeps outgoing connections from getting it. A server can still listen there.
+fn reserve_port() -> anyhow::Result<(u16, OwnedFd)> {
+    let socket =
+        net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
+    Ok((SocketAddrV4::try_from(net::getsockname(&socket)?)?.port(), socket))
+}
+
 /// See the module's description.
 pub(crate) struct Scratch<'a> {
     progress: &'a dyn Progress,
@@ -77,6 +88,7 @@ pub(crate) struct Scratch<'a> {
     daemon: Option<Child>,
     /// On the directory; see [`crate::abandoned`].
     _lock: File,
+    _reservation: OwnedFd,
 }
 
 impl<'a> Scratch<'a> {
@@ -93,7 +105,7 @@ impl<'a> Scratch<'a> {
         let cannot = || cannot_create(instance.parent().unwrap_or(&instance));
         // Left by a command that was killed.
         remove_instance(&instance).ok();
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let (port, reservation) = reserve_port().context("cannot find a free port on 127.0.0.1")?;
         // volatile: a temporary directory, which a crash leaves to be deleted
         fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
         let lock = File::open(&instance).and_then(|dir| dir.lock().map(|()| dir));
@@ -104,6 +116,7 @@ impl<'a> Scratch<'a> {
             superuser: options.superuser.clone(),
             daemon: None,
             _lock: lock.with_context(cannot)?,
+            _reservation: reservation,
         };
         let (dir, log) = (&scratch.dir, scratch.log());
         let output = File::create(&log).with_context(cannot)?;
@@ -170,5 +183,24 @@ impl Drop for Scratch<'_> {
         if let Err(error) = remove_instance(&self.dir) {
             self.progress.say(&format!("warning: cannot remove {}: {error}", self.dir.display()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_reserved_port_is_in_use_for_clients_and_free_for_a_server() -> anyhow::Result<()> {
+        let (port, _reservation) = reserve_port()?;
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        let client = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+        assert_eq!(net::bind(&client, &address), Err(Errno::ADDRINUSE));
+        TcpListener::bind(address)?;
+        Ok(())
     }
 }
