@@ -1,5 +1,7 @@
 //! `ModifyDBCluster`, which may also begin a rename or a major upgrade.
 
+use std::time::Duration;
+
 use admin::Log;
 use admin::operation::{Checked, Rename, Upgrade};
 use admin::records::events::Source;
@@ -21,6 +23,8 @@ use crate::{Error, Params, Result};
 
 const NEW_NAME: &str = "NewDBClusterIdentifier";
 const INSTANCES_GROUP: &str = "DBInstanceParameterGroupName";
+/// A control plane that has just started hears of a volume's activation within three seconds.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) const ACTIONS: &[Action] = &[action(
     "ModifyDBCluster",
@@ -159,10 +163,14 @@ fn rename(state: &State<'_>, params: &Params, status: &ClusterStatus) -> Result<
         state.check(&cluster.name, Rename { to, was_active: false })?;
         return Err(resume(state, cluster)?);
     }
-    let known = state.control.activation(state.database_volume(cluster)?.id)?.reported;
-    require(known.is_some() || cluster.instances.is_empty(), || {
-        Error::unavailable("the writer has not reported yet; try again")
-    })?;
+    let volume = state.database_volume(cluster)?.id;
+    let mut known = None;
+    admin::wait_for(REPORTED_WITHIN, &Log, || {
+        known = state.control.activation(volume)?.reported;
+        let is_awaited = known.is_none() && !cluster.instances.is_empty();
+        Ok(is_awaited.then(|| "the writer has not reported yet".to_owned()))
+    })
+    .map_err(|error| Error::unavailable(format!("{error:#}; try again")))?;
     let was_active = known.is_some_and(|known| known.is_active());
     state.check(&cluster.name, Rename { to, was_active }).map(Some)
 }
