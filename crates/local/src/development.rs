@@ -8,7 +8,6 @@ use installation::runner::{DevelopmentCluster, Preset, ROUTER_NAME, Spawn};
 use registry::ExternalCluster;
 use system::processes::Process;
 
-use crate::clusters::parameters::is_parameter;
 use crate::directory::layout::Layout;
 use crate::directory::names::{
     AGENT, CONTROL, MAIN_VOLUME, NODES, REPLICAS, ROUTER, SPARES, WRITER,
@@ -87,7 +86,8 @@ impl DevelopmentCluster for Development {
         if instance.cluster == MAIN_VOLUME {
             let checksums = saved.locale.get("data-checksums");
             options.extend(checksums.map(|value| format!("--data-checksums={value}")));
-            let others = saved.settings.iter().filter(|(name, value)| !is_parameter(name, value));
+            let others =
+                saved.settings.iter().filter(|(name, value)| !control::is_parameter(name, value));
             options.extend(others.map(|(name, value)| format!("--set={name}={value}")));
         }
         Ok(options)

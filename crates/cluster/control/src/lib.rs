@@ -37,6 +37,8 @@ use meta::embedded::Embedded;
 use meta::etcd::Etcd;
 use metrics::Gauges;
 pub use node_client::{LinkNodes, Nodes};
+#[doc(hidden)]
+pub use policy::clusters::validate::is_parameter;
 pub use policy::idle_repair::{Caretaker, Desk};
 #[doc(hidden)]
 pub use policy::roles;

@@ -2,10 +2,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use admin::request::{NewCluster, Request};
+use admin::{FrontEnd, Terminal};
 use registry::annotations::{self, ALIAS, USER_ID};
 use registry::{
-    Client, ClusterChange, ClusterSpec, ClusterStatus, DbCluster, EngineVersion, InstanceSpec,
-    Listener, ProblemCode, local_names,
+    Client, ClusterChange, ClusterStatus, DbCluster, EngineVersion, InstanceSpec, Listener,
+    ProblemCode, local_names,
 };
 
 use crate::directory::names::{HOST, zone_of};
@@ -29,14 +31,15 @@ pub(crate) fn create(
     name: &str,
     engine: EngineVersion,
     port: u16,
-) -> Result<ClusterStatus, registry::Error> {
-    control.create_cluster(&ClusterSpec {
+) -> anyhow::Result<ClusterStatus> {
+    let new = NewCluster {
         name: name.to_owned(),
         engine,
-        existing_volume: true,
         port: Some(port),
-        ..ClusterSpec::default()
-    })
+        has_volume: true,
+        ..NewCluster::default()
+    };
+    Request::default().create(&FrontEnd::command(control), &new, &Terminal)
 }
 
 /// Has the instances run as `postgres`, who owns the files that a user gives them.

@@ -150,9 +150,11 @@ impl Main {
             started = Some(own.clone());
             Ok(true)
         };
-        let _is_started = retry(supervisor, "the volume", || ensure_volume(&control, &saved))?
+        if retry(supervisor, "the volume", || ensure_volume(&control, &saved))?
             && agent::wait_until_registered(supervisor)?
-            && retry(supervisor, "the cluster", &mut request)?;
+        {
+            retry(supervisor, "the cluster", &mut request)?;
+        }
         let Some(cluster) = started else { return Ok(None) };
         let (name, id, parameters) = (cluster.name, cluster.id, cluster.parameters);
         Ok(Some(Main { control, name, id, parameters, failed_since: None }))
@@ -210,8 +212,9 @@ impl Main {
     /// Notes that the cluster has the options. Its record may have lost replicas since the last run.
     pub fn confirm(&self, supervisor: &mut Supervisor) -> anyhow::Result<()> {
         let saved = &mut supervisor.saved;
-        (saved.main_id, saved.pending, saved.failed_writer) =
-            (Some(self.id), Pending::default(), None);
+        saved.main_id = Some(self.id);
+        saved.pending = Pending::default();
+        saved.failed_writer = None;
         if let Ok(ClusterStatus { cluster, .. }) = self.control.cluster(&self.name) {
             let is_gone =
                 |name: &&str| cluster.instances.iter().all(|known| known.process != *name);

@@ -19,7 +19,7 @@ pub(crate) mod rename;
 pub(crate) mod requests;
 mod sizing;
 pub(crate) mod status;
-mod validate;
+pub(crate) mod validate;
 pub(crate) mod waiting;
 
 use std::collections::BTreeMap;

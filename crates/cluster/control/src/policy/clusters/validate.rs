@@ -43,19 +43,27 @@ fn text(what: &str, text: &str, bytes: std::ops::RangeInclusive<usize>) -> Resul
     })
 }
 
+fn parameter(name: &str, value: &str) -> Result<(), Problem> {
+    let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"_.".contains(&c));
+    // In a configuration file, these would read other files.
+    let is_directive = ["include", "include_if_exists", "include_dir"]
+        .iter()
+        .any(|directive| name.eq_ignore_ascii_case(directive));
+    require(is_word && !is_directive && name.len() <= 128, || {
+        format!("`{}` is not the name of a parameter", shown(name))
+    })?;
+    text(&format!("the value of {name}"), value, 0..=VALUE_BYTES_MAX)
+}
+
 fn parameters(parameters: &Parameters) -> Result<(), Problem> {
-    parameters.iter().try_for_each(|(name, value)| {
-        let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"_.".contains(&c));
-        // In a configuration file, these would read other files.
-        let is_directive = ["include", "include_if_exists", "include_dir"]
-            .iter()
-            .any(|directive| name.eq_ignore_ascii_case(directive));
-        require(is_word && !is_directive && name.len() <= 128, || {
-            format!("`{}` is not the name of a parameter", shown(name))
-        })?;
-        text(&format!("the value of {name}"), value, 0..=VALUE_BYTES_MAX)
-    })
+    parameters.iter().try_for_each(|(name, value)| parameter(name, value))
+}
+
+/// Whether a cluster's record can hold this parameter.
+#[must_use]
+pub fn is_parameter(name: &str, value: &str) -> bool {
+    parameter(name, value).is_ok()
 }
 
 /// Checks a record before it is stored.
