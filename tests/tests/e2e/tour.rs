@@ -124,6 +124,8 @@ pub(crate) fn check_agreement(run: impl Fn(&[&str]) -> Result<Value>) -> Result<
 #[test]
 fn dev_start_returns_when_the_process_is_ready_has_failed_or_needs_another() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
+    let mistyped = cluster.sixfold(&["status", "mian"])?;
+    ensure!(mistyped.contains("there is no cluster or volume mian"), "{mistyped}");
     let start = |name| -> Result<(bool, String)> {
         let output = cluster.try_sixfold(&["dev", "start", name])?;
         Ok((output.status.success(), String::from_utf8(output.stderr)?))

@@ -96,6 +96,7 @@ fn wait(
                 && let Some(writer) = ready_writer(status, now)
             {
                 if writer != *to && (writer == *from || !is_any_welcome) {
+                    let (to, writer) = (shown(to), shown(&writer));
                     bail!(
                         "promotion of {to} failed; {writer} is now the writer of volume {} (epoch {}). \
                          The log of {to} has the cause, and `sixfold doctor` checks its host",
@@ -112,7 +113,9 @@ fn wait(
                 && ready_writer(status, now).is_some()
             {
                 bail!(
-                    "promotion of {to} was cancelled; {from} is still the writer of volume {}",
+                    "promotion of {} was cancelled; {} is still the writer of volume {}",
+                    shown(to),
+                    shown(from),
                     now.name
                 );
             }

@@ -87,12 +87,16 @@ impl Engine for Mariadb {
         let engine = engine
             .or_else(|| Some(mysql::programs::preferred().ok()?.engine()))
             .unwrap_or_else(mysql::engine);
-        let layers = mysql::settings::layers(
+        let [mut defaults, given, mut fixed] = mysql::settings::layers(
             &engine.version,
             parameters.map(|(name, value)| (&**name, &**value)),
         );
+        // Only the log's name is fixed: a parameter can turn it off.
+        defaults.extend(fixed.extract_if(.., |(name, _)| name == "log_bin"));
         let mut all = Vec::new();
-        for (values, origin) in layers.iter().zip(["default", "cluster_parameter", "fixed"]) {
+        for (values, origin) in
+            [(defaults, "default"), (given, "cluster_parameter"), (fixed, "fixed")]
+        {
             all.extend(values.iter().map(|(name, value)| Setting::new(name, Some(value), origin)));
         }
         let mut notes = vec![

@@ -18,6 +18,9 @@ pub(super) fn check(series: &str) -> Result<()> {
     let Some(cluster) = up(&["--engine-version", series], &[])? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     open_to_everyone(dir.path())?;
+    let shown = cluster.sixfold(&["settings", "show"])?;
+    let line = shown.lines().find(|line| line.split_whitespace().next() == Some("log_bin"));
+    ensure!(line.is_some_and(|line| line.contains("default")), "{shown}");
     let mut ledger = Ledger::start(cluster.writer_port(), 4)?;
     let other = Instance::start(&cluster, &dir.path().join("other"), &["--set=log_bin=OFF"])?;
     super::harness::ready(&cluster, "other", "replica")?;

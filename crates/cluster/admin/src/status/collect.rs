@@ -14,6 +14,8 @@ use crate::nodes::{Answers, ask_nodes, report_of};
 
 /// A process without a heartbeat for longer counts as down.
 const SILENT_MS: u64 = 5_000;
+/// The state of a volume that the control plane does not know.
+pub const NOT_CREATED: &str = "not created";
 
 /// Status of a deployment named by its control plane.
 pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
@@ -318,7 +320,7 @@ fn volume(
         ),
         state: match (status, info, writer) {
             (None, _, _) => "control plane down",
-            (_, None, _) => "not created",
+            (_, None, _) => NOT_CREATED,
             (_, _, None) => "no writer",
             _ if writable => "writable",
             _ => "waiting for a write quorum",

@@ -5,6 +5,8 @@ mod lazy_restore;
 mod report;
 mod supervised;
 
+#[doc(hidden)]
+pub use collect::NOT_CREATED;
 pub use collect::of_deployment;
 pub use lazy_restore::lazy_restore;
 pub use report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};

@@ -4,10 +4,10 @@ pub(crate) mod args;
 pub(crate) mod print;
 
 use admin::operation::Record;
-use admin::status::{self, Report};
+use admin::status::{self, NOT_CREATED, Report};
 use anyhow::Context as _;
 use local::Layout;
-use registry::DbState;
+use registry::{DbState, ProblemCode};
 
 use self::args::StatusArgs;
 use crate::cli::ClusterArgs;
@@ -38,10 +38,31 @@ pub(crate) fn stopped(control: &registry::Client, name: &str) -> Option<String> 
     is_at_rest.then(|| format!("cluster {name} is {}", state.as_str()))
 }
 
+/// Says so if nothing has this name, as after a typing mistake or a rename.
+fn unknown(control: &registry::Client, name: &str) -> Option<String> {
+    let is_unknown = control.cluster(name).err()?.code() == Some(ProblemCode::NotFound);
+    is_unknown.then(|| format!("there is no cluster or volume {name}; see `sixfold cluster list`"))
+}
+
 /// A line for each unfinished operation.
 fn operations(control: &registry::Client, name: &str) -> Vec<String> {
     let all = Record::of(control, name).unwrap_or_default();
     all.iter().map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
+}
+
+/// What the control plane, if it has answered, knows about the name.
+fn cluster_notes(control: &registry::Client, report: &Report) -> Vec<String> {
+    let name = &report.volume.name;
+    if report.volume.id.is_some() {
+        return stopped(control, name).into_iter().chain(operations(control, name)).collect();
+    }
+    if report.volume.state != NOT_CREATED {
+        return Vec::new();
+    }
+    match operations(control, name) {
+        none if none.is_empty() => unknown(control, name).into_iter().collect(),
+        unfinished => unfinished,
+    }
 }
 
 /// Prints the status.
@@ -58,8 +79,7 @@ pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<
     } else {
         let dependency = files.and_then(|files| files.dependency());
         let notes = dependency.into_iter().chain(region(&control, &report));
-        let notes = notes.chain(id.and_then(|_| stopped(&control, &args.volume)));
-        let notes = notes.chain(id.map(|_| operations(&control, &args.volume)).unwrap_or_default());
+        let notes = notes.chain(cluster_notes(&control, &report));
         notes.fold(print::text(&report, page), |text, line| format!("{text}\n{line}"))
     };
     print_result(&text)
