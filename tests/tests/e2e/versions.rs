@@ -141,10 +141,10 @@ mod full {
         let mut command = Command::new(pg_bin_of(18)?.join("psql"));
         command.args(["-Xc", sql, &to]).env("LC_ALL", "C").stdin(Stdio::null());
         let mut psql = command.stderr(Stdio::piped()).spawn()?;
-        let (begun, sleeps) = (
-            Instant::now(),
-            "select exists (select from pg_stat_activity where wait_event = 'PgSleep')",
-        );
+        let begun = Instant::now();
+        // A forwarding replica shows the writer's view, which has a replica's statements but not their wait events.
+        let sleeps = "select exists (select from pg_stat_activity where wait_event = 'PgSleep' \
+                      or query = 'select pg_sleep(600)' and state = 'active')";
         while !value::<bool>(server, sleeps)? && psql.try_wait()?.is_none() {
             ensure!(begun.elapsed() < PATIENCE, "`{sql}` does not start with {to}");
             std::thread::sleep(Duration::from_millis(20));

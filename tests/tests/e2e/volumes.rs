@@ -237,15 +237,23 @@ fn commits_for_turns(cluster: &Cluster, quiet: &Instance) -> Result<Option<Promi
     }
     let ledger = Ledger::start(quiet.port(), 0, 1);
     ledger.wait_for_progress(5, PATIENCE)?;
-    let taken = || metric(cluster, "a1", "sixfold_node_batch_bytes_total");
-    let written = || metric(cluster, "a1", "sixfold_node_syncs_total");
-    let (before, writes_before, from) = (taken()?, written()?, ledger.acknowledged());
+    let counts =
+        |name| NODES.iter().map(|node| metric(cluster, node, name)).collect::<Result<Vec<_>>>();
+    let taken = || counts("sixfold_node_batch_bytes_total");
+    let written = || counts("sixfold_node_syncs_total");
+    let (taken_before, written_before, from) = (taken()?, written()?, ledger.acknowledged());
     ledger.wait_for_progress(COMMITS, PATIENCE)?;
     let commits = (ledger.acknowledged() - from) as f64;
-    let (bytes, writes) = (taken()? - before, written()? - writes_before);
-    println!("{:.0} bytes for a write", bytes / writes);
-    ensure!(bytes > 10e3 * commits, "a flood of {bytes} bytes in {commits} commits is none");
-    ensure!(bytes / writes < BYTES_MAX, "{writes} writes of the log took in {bytes} bytes");
+    let (taken, written) = (taken()?, written()?);
+    // A commit waits for four nodes. One that lags also receives batches that it has from its peers, and writes none of them.
+    let is_prompt = |node: &usize| {
+        let bytes = taken[*node] - taken_before[*node];
+        let writes = written[*node] - written_before[*node];
+        println!("{}: {writes} writes of the log took in {bytes} bytes", NODES[*node]);
+        bytes > 10e3 * commits && bytes / writes < BYTES_MAX
+    };
+    let prompt = (0..NODES.len()).filter(is_prompt).count();
+    ensure!(prompt >= 4, "only {prompt} nodes took in a flood, in short writes");
     drop(held);
     ensure!(ledger.errors() == 0, "{} errors beside a flood", ledger.errors());
     Ok(Some(ledger.stop()))

@@ -45,7 +45,7 @@ fn what_cannot_be_imported_is_refused_with_source_and_volumes_untouched() -> Res
     refused(&url.replace("%2F", "x"), new, "password authentication failed")?;
     refused(&url.replace("%2F", "%zz"), new, "not a valid connection URL")?;
     refused(&url.replace("%2F", "/"), new, "not a valid connection URL")?;
-    refused(&url.replace("postgres://", "mysql://"), new, "begins with postgres://")?;
+    refused(&url.replace("postgres://", "oracle://"), new, "begins with postgres://")?;
     refused(&data, new, "a server is running")?;
     refused(&source.dir.path().to_string_lossy(), new, "not a PostgreSQL data directory")?;
 
