@@ -105,7 +105,11 @@ pub fn next(
     let mut told: Option<Instant> = None;
     let mut disk = DiskWatch::start();
     loop {
-        let beat = disk.check(beat.clone());
+        let mut beat = disk.check(beat.clone());
+        // The answer would wait for a change, though a new instance may have a writer to follow already.
+        if told.is_none() && epoch == 0 {
+            beat.wait_ms = 0;
+        }
         let answer = patiently("send a heartbeat", &asked_to_stop, || {
             region::heartbeat(host.control(), &beat)
         })?;
