@@ -81,6 +81,7 @@ impl Backend for StandardBackend {
     }
 
     fn request_snapshot(&self, volume: VolumeId, name: &str, wanted: bool) -> anyhow::Result<()> {
+        admin::backups::wait_for_directory(&self.control, &self.location()?);
         catalog::request_snapshot(&*self.bucket()?, volume, name, wanted)?;
         // Without this the archiver takes minutes to look. The reconciler repeats a request until it is answered.
         self.control.request_backup(volume).ok();

@@ -9,9 +9,9 @@ mod status;
 
 pub use current::{extend_to_reported_time, restorable};
 pub use drill::{Verified, Verifier, check_programs};
-#[doc(hidden)]
-pub use location::own_location;
 pub use location::{OFF, own_bucket};
+#[doc(hidden)]
+pub use location::{own_location, wait_for_directory};
 pub use restart::restart;
 pub(crate) use retention::wait_until_applied;
 pub use retention::{Retention, RetentionReport, retention, set_retention};

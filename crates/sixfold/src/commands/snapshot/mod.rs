@@ -38,7 +38,9 @@ pub(crate) fn run(command: &SnapshotCommand) -> anyhow::Result<()> {
 
 fn open(args: &VolumeArgs<ClusterOption>) -> anyhow::Result<(Client, Store)> {
     let location = args.cluster.backup_location()?;
-    Ok((Client::new(&args.cluster.control_address()?), Store::open(&location)?))
+    let control = Client::new(&args.cluster.control_address()?);
+    admin::backups::wait_for_directory(&control, &location);
+    Ok((control, Store::open(&location)?))
 }
 
 fn describe(snapshot: &Snapshot) -> Value {
