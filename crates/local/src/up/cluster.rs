@@ -98,7 +98,7 @@ fn retry(
     })
 }
 
-/// Creates the volume unless it exists, or another region is to seed it.
+/// Creates the volume unless another region is to seed it. Asking again finishes a creation that a crash has interrupted.
 fn ensure_volume(control: &Client, saved: &Saved) -> anyhow::Result<bool> {
     let all = control.clusters()?;
     let own = main::find(saved, &all).map(|status| &status.cluster);
@@ -107,7 +107,8 @@ fn ensure_volume(control: &Client, saved: &Saved) -> anyhow::Result<bool> {
     }
     let name = own.map_or(MAIN_VOLUME, |cluster| &cluster.name).to_owned();
     let is_seeded = saved.regions.is_later() || own.is_some_and(|cluster| cluster.secondary);
-    if !is_seeded && control.volumes_in_brief()?.iter().all(|volume| volume.name != name) {
+    let is_created = control.volume_named(&name)?.is_some_and(|volume| !volume.groups.is_empty());
+    if !is_seeded && !is_created {
         let engine = saved.engine.choose_version(locale::version(saved))?;
         let volume = CreateVolume { name, group_bytes: saved.group_size, limit_bytes: None };
         control.create_volume_with_engine(&WithEngine { volume, engine })?;
