@@ -304,7 +304,7 @@ mod full {
             request.args([&format!("/CN={WRITER}"), "-keyout", "own.key", "-out", "own.crt"]);
             run(request.current_dir(&pgdata))?;
             run(Command::new("chown")
-                .args(["postgres", "own.key", "own.crt"])
+                .args(["--reference=server.key", "own.key", "own.crt"])
                 .current_dir(&pgdata))?;
             std::fs::copy(pgdata.join("own.crt"), hosts.path("ca.crt"))?;
             hosts.manage(
