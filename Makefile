@@ -17,7 +17,7 @@ PG_BIN := $(or $(SIXFOLD_PG_BIN),/usr/lib/postgresql/15/bin)
 # Root runs the server as another user, who may not be able to enter this checkout.
 PG_HOME := $(if $(filter 0,$(shell id -u)),/opt/sixfold,$(CURDIR)/target)
 pg_bin_of = $(or $(SIXFOLD_PG$(1)_BIN),$(PG_HOME)/pg$(1)/bin)
-# PG=17 or PG=18 runs any target on that version. The distribution's or PGDG's package is used if it is installed.
+# PG=16, 17 or 18 runs any target on that version. The distribution's or PGDG's package is used if it is installed.
 ifneq ($(filter-out 15,$(PG)),)
 PACKAGED := $(if $(SIXFOLD_PG$(PG)_BIN),,$(wildcard /usr/lib/postgresql/$(PG)/bin/postgres /usr/pgsql-$(PG)/bin/postgres))
 PG_BIN := $(if $(PACKAGED),$(patsubst %/postgres,%,$(firstword $(PACKAGED))),$(call pg_bin_of,$(PG)))
@@ -135,7 +135,7 @@ install-minio:
 
 # PostgreSQL with pgvector. The server runs as another user, who must be able to read it.
 install-pg%:
-	@case $* in 17|18) ;; *) echo "PostgreSQL $* is not supported; use PG=15, 17 or 18." >&2; exit 1;; esac; \
+	@case $* in 16|17|18) ;; *) echo "PostgreSQL $* is not supported; use PG=15, 16, 17 or 18." >&2; exit 1;; esac; \
 	! [ -x "$(call pg_bin_of,$*)/postgres" ] || exit 0; \
 	if ! command -v micromamba >/dev/null; then echo "Missing: PostgreSQL $*. Set SIXFOLD_PG$*_BIN to the directory of its programs, or install micromamba." >&2; $(UNAVAILABLE); fi; \
 	echo "installing PostgreSQL $*"; \
@@ -161,7 +161,7 @@ update-postgres: install
 	  apt-get update -qq -o Acquire::Retries=0 -o Acquire::http::Timeout=30 || true; \
 	  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --only-upgrade $(PACKAGES); \
 	fi; \
-	for major in 17 18; do \
+	for major in 16 17 18; do \
 	  if [ -d "$(PG_HOME)/pg$$major/conda-meta" ] && command -v micromamba >/dev/null; then \
 	    micromamba update --yes --quiet --prefix "$(PG_HOME)/pg$$major" --channel conda-forge "postgresql=$$major"; \
 	    chmod -R a+rX "$(PG_HOME)/pg$$major"; \
@@ -321,11 +321,12 @@ test: install-test
 
 # With ARGS, only those of PostgreSQL's suites.
 ON_EVERY_VERSION := e2e::reports:: e2e::small_cache:: e2e::operations::kept:: e2e::operations::orphans:: e2e::operations::reserve:: e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server e2e::migrate::command_line::
-test-full: install-test install-ci install-pg17
+test-full: install-test install-ci install-pg16 install-pg17
 ifeq ($(ARGS),)
 	$(TEST) --full --strict
 	$(CARGO) xtask instructions --all
 	$(CARGO) test --release --locked -p sixfold-model -- --ignored --test-threads=1
+	$(MAKE) --no-print-directory test PG=16 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test PG=17 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test PG=18 ARGS='$(ON_EVERY_VERSION)'
 	$(MAKE) --no-print-directory test-upgrade
@@ -335,6 +336,7 @@ ifeq ($(ARGS),)
 	$(MAKE) --no-print-directory test-kubernetes
 endif
 	$(MAKE) --no-print-directory test-postgres
+	$(if $(SIXFOLD_PG16_SOURCE),$(MAKE) --no-print-directory test-postgres PG=16,@echo "Not run: PostgreSQL 16's own suites. Set SIXFOLD_PG16_SOURCE to its source archive.")
 	$(MAKE) --no-print-directory test-postgres PG=17
 	$(MAKE) --no-print-directory test-postgres PG=18
 

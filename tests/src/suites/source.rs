@@ -5,7 +5,7 @@
 //! beside the cache and used for this alone. A server that is not Debian's package brings its own headers, and gets
 //! the newest source of its major version that Debian has. If that is another minor release, the server is built from
 //! it: a later release's tests crash an earlier server. If Debian's package has no source to be had, the newest release
-//! that has one is unpacked and tested instead.
+//! that has one is unpacked and tested instead. Debian has no PostgreSQL 16, so `SIXFOLD_PG16_SOURCE` names its archive.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -48,15 +48,20 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
     let major: u32 = release.split('.').next().unwrap_or(release).parse()?;
     let server = format!("postgresql-{major}");
     let packaged = package_version(&said).filter(|_| pg_bin().ends_with(package_bin(major)));
+    let variable = format!("SIXFOLD_PG{major}_SOURCE");
+    let given = std::env::var_os(&variable).map(PathBuf::from).filter(|_| packaged.is_none());
     let mut version = match packaged {
         Some(installed) => fetch_newest(cache, major, installed)?,
+        None if given.is_some() => release.to_owned(),
         None => {
-            fetch_once(cache, release, |into| fetch_from_other_suites(into, &server))?;
+            fetch_once(cache, release, |into| fetch_from_other_suites(into, &server)).with_context(|| {
+                format!("if Debian has no source of PostgreSQL {major}, set {variable} to a file like postgresql-{release}.tar.bz2")
+            })?;
             release.to_owned()
         }
     };
     let fetched = cache.join(&version);
-    let archive = find(&fetched, |name| name.contains(".orig.tar."))?;
+    let archive = given.map_or_else(|| find(&fetched, |name| name.contains(".orig.tar.")), Ok)?;
     let mut programs = pg_bin();
     if let Some(installed) = packaged.filter(|installed| *installed != version) {
         eprintln!(
@@ -109,9 +114,10 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
     Ok(Source { version, major, programs, installed_libraries, tree, libraries })
 }
 
-/// The release in a name like `postgresql-17_17.12.orig.tar.bz2`.
+/// The release in a name like `postgresql-17_17.12.orig.tar.bz2` or `postgresql-16.14.tar.bz2`.
 fn release_of(archive: &Path) -> Option<&str> {
-    Some(archive.file_name()?.to_str()?.split_once('_')?.1.split_once(".orig.")?.0)
+    let stem = archive.file_name()?.to_str()?.split_once(".tar")?.0;
+    stem.trim_end_matches(".orig").rsplit(['_', '-']).next()
 }
 
 /// Builds the source in `cache` unless that was done before, and copies the result into `work`, where PostgreSQL's user
@@ -331,6 +337,7 @@ mod tests {
     #[test]
     fn an_archive_names_its_release() {
         assert_eq!(release_of("/a_b/postgresql-17_17.12.orig.tar.bz2".as_ref()), Some("17.12"));
+        assert_eq!(release_of("/a_b/postgresql-16.14.tar.bz2".as_ref()), Some("16.14"));
     }
 
     #[test]

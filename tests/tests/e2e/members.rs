@@ -44,6 +44,7 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
     let cluster = with_spares("12")?;
     let engines = [
         ("postgresql", "15"),
+        ("postgresql", "16"),
         ("postgresql", "17"),
         ("postgresql", "18"),
         ("mysql", "10.11"),

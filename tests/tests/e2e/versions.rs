@@ -1,4 +1,4 @@
-//! PostgreSQL 17 and 18, and data checksums. `make test PG=18` runs the other end-to-end tests on another version.
+//! PostgreSQL 16 to 18, and data checksums. `make test PG=18` runs the other end-to-end tests on another version.
 
 mod minors;
 
@@ -119,7 +119,7 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
     cluster.down()?;
     let port = free_port_pair()?.to_string();
     let up = |more: &str| cluster.try_sixfold(&["dev", "up", "--port", &port, more]);
-    assert_refused(up("--pg-version=16")?, "15, 17 and 18");
+    assert_refused(up("--pg-version=14")?, "15, 16, 17 and 18");
     assert_refused(up("--pg-version=15")?, "runs PostgreSQL 18");
     assert_refused(up("--set=io_method=io_uring")?, "bypass the volume");
     Ok(())
@@ -187,6 +187,11 @@ mod full {
             }
         }
         Ok(())
+    }
+
+    #[test]
+    fn postgresql_16_survives() -> Result<()> {
+        survives(16, "off", &[]).map(drop)
     }
 
     #[test]

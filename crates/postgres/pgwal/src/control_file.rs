@@ -59,7 +59,7 @@ pub enum ControlFileError {
     Short(usize),
     /// Another version.
     #[error(
-        "pg_control has version {0}; PostgreSQL 15 writes 1300, 17 writes 1700 and 18 writes 1800"
+        "pg_control has version {0}; PostgreSQL 15 and 16 write 1300, 17 writes 1700 and 18 writes 1800"
     )]
     Version(u32),
     /// Damaged.
@@ -220,9 +220,9 @@ impl ControlFile {
     /// [`ControlFileError`]: too short, another version, damaged.
     pub fn decode(file: &[u8]) -> Result<ControlFile, ControlFileError> {
         let control = ControlFile::decode_any(file)?;
-        match control.control_version {
-            CONTROL_VERSION => Ok(control),
-            other => Err(ControlFileError::Version(other)),
+        match control.version() {
+            Version::V15 => Ok(control),
+            _ => Err(ControlFileError::Version(control.control_version)),
         }
     }
 
@@ -243,11 +243,14 @@ impl ControlFile {
         ControlFile::read(bytes, version)
     }
 
-    /// The version whose format the file has. PostgreSQL 13 to 16 share one format, so a caller that accepts
-    /// foreign files must also compare `catalog_version` with [`Version::catalog_version`].
+    /// The version that wrote the file, or else the oldest with its format. PostgreSQL 13 to 16 share one format, so
+    /// a caller that accepts foreign files must also compare `catalog_version` with [`Version::catalog_version`].
     #[must_use]
     pub fn version(&self) -> Version {
-        version_of(self.control_version).unwrap_or_default()
+        let own = (self.control_version, self.catalog_version);
+        Version::find(|formats| (formats.control_version, formats.catalog_version) == own)
+            .or_else(|| version_of(self.control_version))
+            .unwrap_or_default()
     }
 
     /// The dialect of the cluster's WAL.
@@ -302,6 +305,7 @@ mod tests {
                 *byte = at as u8;
             }
             file[8..12].copy_from_slice(&formats.control_version.to_le_bytes());
+            file[12..16].copy_from_slice(&formats.catalog_version.to_le_bytes());
             file[16..20].copy_from_slice(&6u32.to_le_bytes());
             let crc = crc32c::crc32c(&file[..crc_at]);
             file[crc_at..crc_at + 4].copy_from_slice(&crc.to_le_bytes());

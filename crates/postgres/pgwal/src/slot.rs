@@ -7,7 +7,7 @@
 //!  96 restart_lsn 8 | invalidated_at 8 | confirmed_flush 8 | two_phase_at 8 | two_phase 1 | plugin 64 | padding
 //! ```
 //!
-//! Since PostgreSQL 17, `invalidated_at` holds the cause of the invalidation instead, and two flags follow `plugin`.
+//! Since PostgreSQL 16, `invalidated_at` holds the cause of the invalidation instead. Since 17, two flags follow `plugin`.
 
 use bytes::Buf as _;
 use types::Lsn;
@@ -116,7 +116,7 @@ impl SlotFile {
     /// Whether it has the option `failover` of PostgreSQL 17.
     #[must_use]
     pub fn is_for_failover(&self) -> bool {
-        self.stores_cause() && self.0[FAILOVER_AT] != 0
+        self.version() >= Some(Version::V17) && self.0[FAILOVER_AT] != 0
     }
 
     /// Makes it begin at this position, with nothing to send before it.

@@ -2,6 +2,7 @@
 //!
 //! Each version is one module that lists what it changed. The rest of the crate looks the values up here.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -9,11 +10,12 @@ use crate::layout::op;
 use crate::layout::record as header;
 
 mod v15;
+mod v16;
 pub mod v17;
 mod v18;
 
-/// A major version of PostgreSQL.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+/// A major version of PostgreSQL. Versions are ordered by their numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[non_exhaustive]
 pub enum Version {
     /// PostgreSQL 15.
@@ -23,11 +25,28 @@ pub enum Version {
     V17,
     /// PostgreSQL 18.
     V18,
+    /// PostgreSQL 16.
+    // Last, so that the others keep their released discriminants.
+    V16,
+}
+
+impl Ord for Version {
+    #[inline]
+    fn cmp(&self, other: &Version) -> Ordering {
+        self.major().cmp(&other.major())
+    }
+}
+
+impl PartialOrd for Version {
+    #[inline]
+    fn partial_cmp(&self, other: &Version) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// A name or number that is not a supported version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("PostgreSQL {0} is not supported; the supported versions are 15, 17 and 18")]
+#[error("PostgreSQL {0} is not supported; the supported versions are 15, 16, 17 and 18")]
 pub struct UnsupportedVersion(String);
 
 /// The values that differ between versions.
@@ -65,11 +84,12 @@ pub(crate) struct Formats {
 
 impl Version {
     /// All supported versions, oldest first.
-    pub const ALL: &[Version] = &[Version::V15, Version::V17, Version::V18];
+    pub const ALL: &[Version] = &[Version::V15, Version::V16, Version::V17, Version::V18];
 
     pub(crate) const fn formats(self) -> &'static Formats {
         match self {
             Version::V15 => &v15::FORMATS,
+            Version::V16 => &v16::FORMATS,
             Version::V17 => &v17::FORMATS,
             Version::V18 => &v18::FORMATS,
         }
@@ -244,7 +264,8 @@ mod tests {
             assert_eq!(version.to_string().parse(), Ok(*version));
             assert_eq!(Version::from_page_magic(version.page_magic()), Some(*version));
         }
-        let error = "16".parse::<Version>().expect_err("not supported").to_string();
+        assert!(Version::ALL.is_sorted());
+        let error = "14".parse::<Version>().expect_err("not supported").to_string();
         assert!(Version::ALL.iter().all(|version| error.contains(&version.to_string())));
         assert_eq!(Version::V18.tablespace_directory(), "PG_18_202506291");
     }

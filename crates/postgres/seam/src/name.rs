@@ -13,8 +13,8 @@ pub const GLOBAL_TABLESPACE: u32 = 1664;
 /// Directory of a tablespace's files below `pg_tblspc/<oid>/` (PostgreSQL 15's catalog version).
 pub const TABLESPACE_DIRECTORY: &str = "PG_15_202209061";
 /// The same in later major versions.
-const LATER_TABLESPACE_DIRECTORIES: [(u32, &str); 2] =
-    [(17, "PG_17_202406281"), (18, "PG_18_202506291")];
+const LATER_TABLESPACE_DIRECTORIES: [(u32, &str); 3] =
+    [(16, "PG_16_202307071"), (17, "PG_17_202406281"), (18, "PG_18_202506291")];
 /// Where the daemon stages the volume's replication slots for a standby's promotion, in the data directory.
 pub const STAGED_SLOTS: &std::ffi::CStr = c"pg_logical/staged";
 

@@ -19,9 +19,6 @@ const REQUIRED: &[&CStr] = &[
     c"MyProcPort",
     c"get_role_password",
 ];
-const REQUIRED_IN_15: &[&CStr] =
-    &[c"MyAuxProcType", c"GetNumConfigOptions", c"pg_proc_aclcheck", c"pg_namespace_aclcheck"];
-const REQUIRED_LATER: &[&CStr] = &[c"MyClientSocket", c"object_aclcheck"];
 
 /// Features without which the server is slower, but correct.
 const OPTIONAL: &[(&str, &[&CStr])] = &[
@@ -114,9 +111,8 @@ pub fn lacks(symbol: &[u8]) -> i32 {
 /// # Errors
 /// An errno; the reason is in the server's log.
 pub fn before_start() -> Result<(), i32> {
-    let of_version = if version::major() == 15 { REQUIRED_IN_15 } else { REQUIRED_LATER };
     check_build()?;
-    for name in REQUIRED.iter().chain(of_version).chain(slots::SYMBOLS) {
+    for name in REQUIRED.iter().chain(version::abi().required).chain(slots::SYMBOLS) {
         required::<*const u8>(name)?;
     }
     // SAFETY: the variable is a `bool`.

@@ -6,6 +6,7 @@ use std::ffi::{CStr, c_int};
 use std::sync::OnceLock;
 
 mod v15;
+mod v16;
 mod v17;
 mod v18;
 
@@ -45,6 +46,8 @@ pub struct Abi {
     marker: &'static CStr,
     /// Symbols that had another name in PostgreSQL 15: the old name and the new.
     pub renamed: &'static [(&'static CStr, &'static CStr)],
+    /// Symbols that the library needs, and that not every version has.
+    pub required: &'static [&'static CStr],
     /// Size of `Pg_magic_struct`.
     pub magic_size: c_int,
     /// `bgw_library_name` has `MAXPGPATH` bytes.
@@ -72,7 +75,9 @@ pub fn abi() -> &'static Abi {
     // SAFETY: a terminated name; the program's own symbols are searched.
     let is_this =
         |abi: &&Abi| !unsafe { libc::dlsym(libc::RTLD_DEFAULT, abi.marker.as_ptr()) }.is_null();
-    FOUND.get_or_init(|| [&v18::ABI, &v17::ABI].into_iter().find(is_this).unwrap_or(&v15::ABI))
+    FOUND.get_or_init(|| {
+        [&v18::ABI, &v17::ABI, &v16::ABI].into_iter().find(is_this).unwrap_or(&v15::ABI)
+    })
 }
 
 /// The server's major version.

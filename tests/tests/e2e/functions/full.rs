@@ -13,7 +13,7 @@ use super::*;
 
 #[test]
 fn the_functions_work_on_newer_versions() -> Result<()> {
-    for version in ["17", "18"] {
+    for version in ["16", "17", "18"] {
         let cluster = Cluster::up(Options::with(&["--replicas", "1", "--pg-version", version]))?;
         check_functions(&cluster, false).with_context(|| format!("PostgreSQL {version}"))?;
     }

@@ -15,7 +15,7 @@ const IS_REPLICA: &str = "select pg_is_in_recovery()::text";
 
 #[test]
 fn replicas_follow_the_volume_on_newer_versions() -> Result<()> {
-    for version in ["17", "18"] {
+    for version in ["16", "17", "18"] {
         start_follow_and_promote(&["--pg-version", version]).context(version)?;
     }
     Ok(())

@@ -24,7 +24,7 @@ pub(crate) fn find_volume(host: &mut Host<'_>) -> anyhow::Result<VolumeInfo> {
     let supported = engine.version.parse::<Version>().ok().filter(|_| engine.name == ENGINE);
     let version = supported.with_context(|| {
         format!(
-            "volume {name} belongs to {engine}, but this instance runs PostgreSQL 15, 17 or 18; start a \
+            "volume {name} belongs to {engine}, but this instance runs PostgreSQL 15, 16, 17 or 18; start a \
              {engine} instance for it, or choose another --volume"
         )
     })?;

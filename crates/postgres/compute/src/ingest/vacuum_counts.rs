@@ -149,7 +149,7 @@ impl Rows {
             (rm::HEAP, heap::HOT_UPDATE) => Some(Rows::UpdatedHeapOnly),
             (rm::HEAP2, heap2::MULTI_INSERT) => count(2).map(Rows::Inserted),
             (rm::HEAP2, kind) if is_freed_by_vacuum(record, kind) => match record.version() {
-                Version::V15 => count(0).map(Rows::Freed),
+                Version::V15 | Version::V16 => count(0).map(Rows::Freed),
                 _ => {
                     let prune = Prune::parse(&record.main, &record.blocks.first()?.data)?;
                     u16::try_from(prune.unused.len() / 2).ok().map(Rows::Freed)

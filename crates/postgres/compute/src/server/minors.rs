@@ -16,8 +16,9 @@ struct Minors {
     skipped: &'static [u32],
 }
 
-const MINORS: [Minors; 3] = [
+const MINORS: [Minors; 4] = [
     Minors { version: Version::V15, checked: &[18, 20], reference: 20, skipped: &[] },
+    Minors { version: Version::V16, checked: &[14], reference: 16, skipped: &[] },
     Minors { version: Version::V17, checked: &[10, 12], reference: 12, skipped: &[] },
     Minors { version: Version::V18, checked: &[6], reference: 7, skipped: &[5] },
 ];

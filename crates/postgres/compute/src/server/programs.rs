@@ -44,7 +44,7 @@ pub fn variable(version: Version) -> String {
 /// # Errors
 /// When they are missing, do not run, or are not of a supported version.
 pub fn release(bin: &Path) -> anyhow::Result<Release> {
-    let advice = "install postgresql-15, -17 or -18, or set SIXFOLD_PG_BIN to the directory of their programs";
+    let advice = "install postgresql-15, -16, -17 or -18, or set SIXFOLD_PG_BIN to the directory of their programs";
     let shown = bin.display();
     ensure!(
         has_programs(bin),
@@ -59,7 +59,9 @@ pub fn release(bin: &Path) -> anyhow::Result<Release> {
     let output = String::from_utf8_lossy(&output);
     let output = output.trim();
     Release::parse(output).with_context(|| {
-        format!("{shown} contains `{output}`, but PostgreSQL 15, 17 or 18 is required; {advice}")
+        format!(
+            "{shown} contains `{output}`, but PostgreSQL 15, 16, 17 or 18 is required; {advice}"
+        )
     })
 }
 

@@ -60,7 +60,7 @@ pub fn owned(role: InstanceRole) -> impl Iterator<Item = &'static (&'static str,
 pub(crate) fn owned_in(version: Version) -> impl Iterator<Item = (&'static str, &'static str)> {
     let all = [
         (version == Version::V15, ("promote_trigger_file", "")),
-        (version >= Version::V17, ("debug_io_direct", "")),
+        (version >= Version::V16, ("debug_io_direct", "")),
         (version >= Version::V17, ("summarize_wal", "off")),
         (version >= Version::V18, ("file_copy_method", "copy")),
     ];

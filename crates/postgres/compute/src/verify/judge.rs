@@ -48,7 +48,7 @@ pub fn is_blank(page: &Page) -> bool {
     lsn_of(page).0 == 0 && page[HEADER..].iter().all(|byte| *byte == 0)
 }
 
-/// The metapage of an unlogged bloom index, which PostgreSQL 17 and 18 write to the init fork without logging it.
+/// The metapage of an unlogged bloom index, which PostgreSQL 16 and later write to the init fork without logging it.
 pub(crate) fn is_unlogged_bloom_page(fork: Fork, page: &Page) -> bool {
     fork == Fork::Init && lsn_of(page).0 == 0 && word(page, BLOCK - 2) == Some(BLOOM_PAGE_ID)
 }

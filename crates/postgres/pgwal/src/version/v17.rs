@@ -1,6 +1,6 @@
-//! What changed from PostgreSQL 15 to 17.
+//! What changed from PostgreSQL 16 to 17.
 
-use super::{Formats, v15};
+use super::{Formats, v16};
 use crate::layout::op::rm;
 
 /// XLOG: marks the redo point of an online checkpoint. It changes nothing.
@@ -11,7 +11,7 @@ pub const PRUNE_ON_ACCESS: u8 = 0x10;
 pub const PRUNE_VACUUM_SCAN: u8 = 0x20;
 /// Heap2: VACUUM freed dead line pointers in its second pass.
 pub const PRUNE_VACUUM_CLEANUP: u8 = 0x30;
-/// A flag of Heap2 VISIBLE for logical decoding on standbys. It is not a bit of the visibility map.
+/// A flag of Heap2 VISIBLE, since 16, for logical decoding on standbys. It is not a bit of the visibility map.
 pub const VISIBLE_CATALOG_REL: u8 = 0x04;
 
 pub(super) const FORMATS: Formats = Formats {
@@ -20,18 +20,16 @@ pub(super) const FORMATS: Formats = Formats {
     catalog_version: 202_406_281,
     control_version: 1700,
     checkpoint_wal_level_at: Some(20),
-    relation_map_size: 524,
     slru_page_number_size: 8,
     two_phase_names_have_epoch: true,
     slot_version: 5,
-    slot_stores_cause: true,
     changed_kinds: &[
         (rm::XLOG, CHECKPOINT_REDO, "CHECKPOINT_REDO"),
         (rm::HEAP2, PRUNE_ON_ACCESS, "PRUNE_ON_ACCESS"),
         (rm::HEAP2, PRUNE_VACUUM_SCAN, "PRUNE_VACUUM_SCAN"),
         (rm::HEAP2, PRUNE_VACUUM_CLEANUP, "PRUNE_VACUUM_CLEANUP"),
     ],
-    ..v15::FORMATS
+    ..v16::FORMATS
 };
 
 /// The parts of a pruning record (`xl_heap_prune`), in the order of its block data. Line pointer numbers are

@@ -8,6 +8,7 @@ use crate::fault::Res;
 use crate::page::Page;
 use crate::step::Step;
 
+mod v16;
 mod v17;
 mod v18;
 
@@ -16,6 +17,7 @@ mod v18;
 pub(super) fn redo(step: &Step<'_>, page: &mut Page<'_>) -> Option<Res<()>> {
     match step.record.version() {
         Version::V15 => None,
+        Version::V16 => v16::redo(step, page),
         Version::V17 => v17::redo(step, page),
         _ => v18::redo(step, page),
     }

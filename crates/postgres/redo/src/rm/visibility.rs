@@ -16,7 +16,7 @@ pub(crate) fn set(step: &Step<'_>, page: &mut Page<'_>) -> Res<()> {
     let heap_block = step.block_number(1)?;
     let mut main = step.main();
     main.skip(4)?;
-    let other = if step.record.version() >= Version::V17 { VISIBLE_CATALOG_REL } else { 0 };
+    let other = if step.record.version() >= Version::V16 { VISIBLE_CATALOG_REL } else { 0 };
     let flags = main.u8()? & !other;
     let place = vm::place(heap_block);
     ensure!(

@@ -1,4 +1,4 @@
-//! The parts of PostgreSQL's replay and buffer manager that the redo hook uses. They are the same in 15, 17 and 18, but
+//! The parts of PostgreSQL's replay and buffer manager that the redo hook uses. They are the same from 15 to 18, but
 //! for three functions.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -97,7 +97,7 @@ pub struct Server {
     pub smgropen: unsafe extern "C" fn(Locator, c_int) -> Files,
     pub smgrcreate: unsafe extern "C" fn(Files, c_int, bool),
     pub smgrnblocks: unsafe extern "C" fn(Files, c_int) -> u32,
-    /// PostgreSQL 15 has the first, later versions the second.
+    /// PostgreSQL 15 and 16 have the first, later versions the second.
     pub smgrread: Option<unsafe extern "C" fn(Files, c_int, u32, *mut Page)>,
     pub smgrreadv: Option<unsafe extern "C" fn(Files, c_int, u32, *const *mut Page, u32)>,
     pub PrefetchSharedBuffer: unsafe extern "C" fn(Files, c_int, u32) -> Prefetched,
@@ -108,7 +108,7 @@ pub struct Server {
     pub ReleaseBuffer: unsafe extern "C" fn(Buffer),
     pub UnlockReleaseBuffer: unsafe extern "C" fn(Buffer),
     pub CurrentResourceOwner: *const *mut c_void,
-    /// Only PostgreSQL 15 has it, and leaves it to the caller of `LocalBufferAlloc`.
+    /// Only PostgreSQL 15 and 16 have it, and leave it to the caller of `LocalBufferAlloc`.
     pub ResourceOwnerEnlargeBuffers: Option<unsafe extern "C" fn(*mut c_void)>,
     pub LocalBufferAlloc: unsafe extern "C" fn(Files, c_int, u32, *mut bool) -> *mut Descriptor,
     pub DropRelationAllLocalBuffers: unsafe extern "C" fn(Locator),

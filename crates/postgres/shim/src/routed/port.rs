@@ -56,7 +56,7 @@ pub fn is_dead_end() -> bool {
     !port.is_null() && is_refused_for(port, |reason| reason != ADMITTED)
 }
 
-/// Only PostgreSQL 15 lets the reason be seen.
+/// Only PostgreSQL 15 and 16 let the reason be seen.
 fn is_refused_for(port: *const Port, counts: impl Fn(c_int) -> bool) -> bool {
     // SAFETY: the offset lies in this version's `Port`; the slot is null or a variable of the program.
     unsafe {

@@ -6,6 +6,12 @@ pub(super) const ABI: Abi = Abi {
     major: 15,
     marker: c"MyAuxProcType",
     renamed: &[],
+    required: &[
+        c"MyAuxProcType",
+        c"GetNumConfigOptions",
+        c"pg_proc_aclcheck",
+        c"pg_namespace_aclcheck",
+    ],
     magic_size: 56,
     long_library_name: false,
     port_user_at: 336,

@@ -1,6 +1,6 @@
-//! What changed from PostgreSQL 15 to 17.
+//! What changed from PostgreSQL 16 to 17.
 
-use super::{Abi, Admission, BackendTypes, SettingFlags, v15};
+use super::{Abi, Admission, BackendTypes, v16};
 
 pub(super) const ABI: Abi = Abi {
     major: 17,
@@ -10,6 +10,7 @@ pub(super) const ABI: Abi = Abi {
         (c"ShmemVariableCache", c"TransamVariables"),
         (c"pgstat_fetch_stat_local_beentry", c"pgstat_get_local_beentry_by_index"),
     ],
+    required: &[c"MyClientSocket", c"object_aclcheck"],
     long_library_name: true,
     port_user_at: 328,
     admission: Admission::ByInheritedSlot,
@@ -21,13 +22,5 @@ pub(super) const ABI: Abi = Abi {
         wal_sender: 5,
         first_auxiliary: Some(8),
     },
-    dead_tuples_at: 104,
-    utility_at: 120,
-    setting_flags: SettingFlags {
-        no_reset_all: 0x10,
-        placeholder: 0x200,
-        superuser_only: 0x400,
-        in_seconds: 0x2000_0000,
-    },
-    ..v15::ABI
+    ..v16::ABI
 };

@@ -244,7 +244,7 @@ symbols! {
     GetFlushRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     GetXLogReplayRecPtr: unsafe extern "C" fn(*mut u32) -> u64;
     CountDBBackends: unsafe extern "C" fn(u32) -> c_int;
-    // PostgreSQL 15 ignores the last argument, `flush`.
+    // PostgreSQL 15 and 16 ignore the last argument, `flush`.
     LogLogicalMessage: unsafe extern "C" fn(*const c_char, *const c_char, usize, bool, bool) -> u64;
     XLogFlush: unsafe extern "C" fn(u64);
     RequestCheckpoint: unsafe extern "C" fn(c_int);

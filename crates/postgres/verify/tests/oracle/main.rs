@@ -25,7 +25,6 @@ const SETTINGS: &str = "
     fsync = off
     autovacuum = off
     wal_level = logical
-    wal_compression = lz4
     max_wal_size = '16GB'
     checkpoint_timeout = '1h'
     wal_keep_size = '16GB'
@@ -97,6 +96,11 @@ mod full {
     use super::{Version, run};
 
     #[test]
+    fn on_postgresql_16() {
+        run(Version::V16);
+    }
+
+    #[test]
     fn on_postgresql_17() {
         run(Version::V17);
     }
@@ -114,7 +118,12 @@ fn run(version: Version) {
     if let Some(kept) = std::env::var_os("SIXFOLD_ORACLE_DIR") {
         return check(version, Path::new(&kept));
     }
-    let mut server = Server::create(version, "oracle", SETTINGS);
+    let compression = if server::compressions(version).contains(&"lz4") { "lz4" } else { "pglz" };
+    let mut server = Server::create(
+        version,
+        "oracle",
+        &format!("{SETTINGS}\nwal_compression = {compression}\n"),
+    );
     if std::env::var_os("SIXFOLD_KEEP_ORACLE").is_some() {
         server.keep();
     }

@@ -17,6 +17,18 @@ pub fn programs(version: Version) -> Option<PathBuf> {
     given.or_else(|| [roots, own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
 }
 
+/// The values of `wal_compression` that this version's server was built with. conda-forge's 16 has only the first two.
+pub fn compressions(version: Version) -> Vec<&'static str> {
+    let server =
+        fs::read(programs(version).expect("installed").join("postgres")).expect("readable");
+    let links =
+        |library: &str| server.windows(library.len()).any(|bytes| bytes == library.as_bytes());
+    let optional = [("lz4", "liblz4.so"), ("zstd", "libzstd.so")]
+        .into_iter()
+        .filter(|(_, library)| links(library));
+    ["off", "pglz"].into_iter().chain(optional.map(|(name, _)| name)).collect()
+}
+
 /// A cluster in a directory of its own, removed with it.
 pub struct Server {
     pub version: Version,

@@ -117,7 +117,7 @@ pub(crate) struct Tuning {
     /// Size of a protection group; fixed when the volume is created [default: 10GB].
     #[arg(long, value_name = "SIZE", value_parser = group_size)]
     pub group_size: Option<u64>,
-    /// PostgreSQL's major version: 15, 17 or 18; fixed when the volume is created [default: that of SIXFOLD_PG_BIN,
+    /// PostgreSQL's major version: 15, 16, 17 or 18; fixed when the volume is created [default: that of SIXFOLD_PG_BIN,
     /// else the oldest installed].
     #[arg(long, value_name = "VERSION")]
     pub pg_version: Option<pgwal::Version>,

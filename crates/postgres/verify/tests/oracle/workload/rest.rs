@@ -95,7 +95,7 @@ pub fn images(server: &Server) {
     let mut s = server.session("postgres");
     // With full-page images, which replay restores; some records change a page beyond its image.
     s.run("alter system set full_page_writes = on; select pg_reload_conf(); select pg_sleep(0.3); checkpoint;");
-    for compression in ["off", "pglz", "lz4", "zstd"] {
+    for compression in crate::server::compressions(server.version) {
         s.run(&format!("set wal_compression = {compression};"));
         s.run("
             checkpoint;
