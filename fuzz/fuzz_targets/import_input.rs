@@ -1,4 +1,4 @@
-//! Any bytes as what an import reads from its source: a tar archive, settings, a command line, a relation map, a page of `pg_class`.
+//! Any bytes as what an import reads from its source: a tar archive, settings, a command line, a relation map, a page of `pg_class`, a dump's contents.
 //!
 //! The parsers are included as files, because their crate depends on most of the workspace.
 
@@ -13,6 +13,8 @@ mod postmaster_opts;
 mod system_catalogs;
 #[path = "../../crates/postgres/migrate/src/tar.rs"]
 mod tar;
+#[path = "../../crates/postgres/migrate/src/toc.rs"]
+mod toc;
 
 use libfuzzer_sys::fuzz_target;
 
@@ -37,6 +39,8 @@ fuzz_target!(|input: &[u8]| {
     for (name, value) in text.lines().filter_map(conf::parse_line).chain(options) {
         assert_eq!(conf::parse_line(&conf::format_line(&name, &value)), Some((name, value)));
     }
+    let entries = toc::parse(&text);
+    assert!(toc::with_dependents(&entries, |entry| entry.object.0 != 0, |_| true).len() <= entries.len());
     assert!(system_catalogs::mapped(input).count() <= input.len() / 8);
     assert!(system_catalogs::on_page(input).count() <= input.len() / 4);
 });

@@ -32,6 +32,15 @@ pub(crate) fn chosen() -> Option<PathBuf> {
     CHOSEN.with_borrow(Clone::clone)
 }
 
+/// Chooses the programs of a major version.
+///
+/// # Errors
+/// When that is not installed.
+pub fn of_major(major: u32) -> Result<Minor> {
+    CHOSEN.set(Some(pg_bin_of(major)?));
+    Ok(Minor(()))
+}
+
 fn server_contains(bin: &Path, text: &str) -> Result<bool> {
     let server = bin.join("postgres");
     let status = Command::new("grep").args(["--quiet", "-F", text]).arg(&server).status()?;

@@ -17,6 +17,7 @@ use registry::{Client, VolumeInfo};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process};
 use system::privileges::{User, is_root};
+use system::processes::{INSTANCE_PROGRAMS, wait_gone, working_in};
 
 use crate::Progress;
 use crate::engines::EngineRef;
@@ -24,6 +25,7 @@ use crate::volumes::has_ready_writer;
 
 const LOG_LINES: usize = 15;
 const READY_WITHIN: Duration = Duration::from_secs(300);
+const STOPS_WITHIN: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// How a drill starts its instance.
@@ -70,6 +72,15 @@ fn last_lines(log: &Path) -> String {
     tail.lines().skip(skipped).map(|line| format!("  {line}\n")).collect()
 }
 
+/// The instance of a killed command stops by itself. Until then it answers, and writes to its directory.
+pub(crate) fn wait_for_abandoned(dir: &Path, progress: &dyn Progress) {
+    let processes = || working_in(dir, INSTANCE_PROGRAMS);
+    if File::open(dir).is_ok_and(|dir| dir.try_lock().is_ok()) && !processes().is_empty() {
+        progress.say("waiting for the server of an earlier command to stop");
+        wait_gone(STOPS_WITHIN, processes);
+    }
+}
+
 /// A free port, and a socket that keeps outgoing connections from getting it. A server can still listen there.
 fn reserve_port() -> anyhow::Result<(u16, OwnedFd)> {
     let socket =
@@ -100,10 +111,26 @@ impl<'a> Scratch<'a> {
         (options, configure): (&ScratchOptions, Configure<'_>),
         progress: &'a dyn Progress,
     ) -> anyhow::Result<Scratch<'a>> {
+        let configure = |command: &mut Command| {
+            configure(command)?;
+            command.args(engine.table_checker().options);
+            Ok(())
+        };
+        Scratch::start_as_configured(control, volume, engine, (options, &configure), progress)
+    }
+
+    /// The same with no settings but the volume's and the caller's.
+    pub fn start_as_configured(
+        control: &Client,
+        volume: &VolumeInfo,
+        engine: EngineRef,
+        (options, configure): (&ScratchOptions, Configure<'_>),
+        progress: &'a dyn Progress,
+    ) -> anyhow::Result<Scratch<'a>> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
         let instance = options.directory(volume)?;
         let cannot = || cannot_create(instance.parent().unwrap_or(&instance));
-        // Left by a command that was killed.
+        wait_for_abandoned(&instance, progress);
         remove_instance(&instance).ok();
         let (port, reservation) = reserve_port().context("cannot find a free port on 127.0.0.1")?;
         // volatile: a temporary directory, which a crash leaves to be deleted
@@ -138,7 +165,6 @@ impl<'a> Scratch<'a> {
         ]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
         configure(&mut command)?;
-        command.args(engine.table_checker().options);
         command.args(["--supervisor", &std::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {
             command.arg("--tls").arg(own.directory());

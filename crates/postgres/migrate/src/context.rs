@@ -102,10 +102,11 @@ impl Context {
     }
 
     /// Runs a short cleanup, also after an interrupt.
-    pub(crate) fn uninterrupted<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.is_cleaning_up.set(true);
+    #[doc(hidden)]
+    pub fn uninterrupted<T>(&self, work: impl FnOnce() -> T) -> T {
+        let before = self.is_cleaning_up.replace(true);
         let outcome = work();
-        self.is_cleaning_up.set(false);
+        self.is_cleaning_up.set(before);
         outcome
     }
 

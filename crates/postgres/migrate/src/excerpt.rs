@@ -18,6 +18,13 @@ pub(crate) fn last_lines(output: &str, count: usize) -> String {
     format!("  {}", lines[lines.len().saturating_sub(count)..].join("\n  "))
 }
 
+/// The first `count` lines, in the same form.
+pub(crate) fn first_lines(output: &str, count: usize) -> String {
+    let first: Vec<&str> =
+        output.lines().filter(|line| !line.trim().is_empty()).take(count).collect();
+    last_lines(&first.join("\n"), count)
+}
+
 /// The server's last error in an excerpt, to be shown first. The programs' language is set to C.
 pub(crate) fn cause(excerpt: &str) -> Option<&str> {
     let after = |line| ["ERROR:", "FATAL:"].iter().find_map(|level| str::split_once(line, level));

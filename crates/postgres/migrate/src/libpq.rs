@@ -18,9 +18,11 @@ use crate::context::Context;
 
 const LIBRARY: &str = "libpq.so.5";
 /// Values of `ExecStatusType`.
+const EMPTY_QUERY: c_int = 0;
 const COMMAND_OK: c_int = 1;
 const TUPLES_OK: c_int = 2;
 const COPY_OUT: c_int = 3;
+const COPY_IN: c_int = 4;
 const COPY_BOTH: c_int = 8;
 /// `PQPING_NO_RESPONSE`.
 const NO_RESPONSE: c_int = 2;
@@ -88,6 +90,12 @@ api! {
     clear = c"PQclear": fn(Handle) -> ();
     get_copy = c"PQgetCopyData": fn(Handle, *mut *mut c_char, c_int) -> c_int;
     put_copy = c"PQputCopyData": fn(Handle, *const c_char, c_int) -> c_int;
+    end_copy = c"PQputCopyEnd": fn(Handle, *const c_char) -> c_int;
+    options = c"PQconninfo": fn(Handle) -> *mut RawOption;
+    host = c"PQhost": fn(Handle) -> *const c_char;
+    port = c"PQport": fn(Handle) -> *const c_char;
+    password = c"PQpass": fn(Handle) -> *const c_char;
+    used_password = c"PQconnectionUsedPassword": fn(Handle) -> c_int;
     flush = c"PQflush": fn(Handle) -> c_int;
     free = c"PQfreemem": fn(Handle) -> ();
 }
@@ -119,6 +127,22 @@ unsafe fn text(pointer: *const c_char) -> String {
     unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned()
 }
 
+/// The options that have a value.
+///
+/// # Safety
+/// `first` is an array from libpq, which ends with a null keyword. It is freed.
+unsafe fn take_options(api: &Api, first: *mut RawOption) -> Vec<(String, String)> {
+    // SAFETY: by this function's contract.
+    unsafe {
+        let all =
+            (0..).map(|index| &*first.add(index)).take_while(|option| !option.keyword.is_null());
+        let set = all.filter(|option| !option.value.is_null());
+        let options = set.map(|option| (text(option.keyword), text(option.value))).collect();
+        (api.free_options)(first);
+        options
+    }
+}
+
 /// A failure of the connection or of a statement, in libpq's words.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -128,6 +152,12 @@ pub(crate) struct SourceError(pub String);
 pub(crate) struct Options(Vec<(String, String)>);
 
 impl Options {
+    pub fn of(options: &[(&str, &str)]) -> Options {
+        Options(
+            options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        )
+    }
+
     /// Parses a URL or a connection string. No error quotes it.
     pub fn parse(context: &Context, given: &str) -> anyhow::Result<Options> {
         const INVALID: &str = "--from is not a valid connection URL; write postgres://USER@HOST:PORT/DATABASE, \
@@ -137,18 +167,11 @@ impl Options {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        // SAFETY: libpq returns null or an array that ends with a null keyword, which is freed after it was copied.
+        // SAFETY: libpq returns null or such an array.
         unsafe {
             let first = (api.parse)(terminated.as_ptr(), null_mut());
             ensure!(!first.is_null(), INVALID);
-            let all = (0..)
-                .map(|index| &*first.add(index))
-                .take_while(|option| !option.keyword.is_null());
-            options.extend(
-                all.filter(|option| !option.value.is_null())
-                    .map(|option| (text(option.keyword), text(option.value))),
-            );
-            (api.free_options)(first);
+            options.extend(take_options(api, first));
         }
         let mut options = Options(options);
         // An unencoded `@` or `/` in a password turns part of it into a host or port, which errors would show.
@@ -190,6 +213,21 @@ impl Options {
 
     fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+}
+
+/// How a connection was made, after service files, the environment and `.pgpass`. It has no `Debug` either.
+pub(crate) struct Login {
+    pub host: String,
+    pub port: String,
+    /// If the server has asked for one.
+    pub password: Option<String>,
+    options: Options,
+}
+
+impl Login {
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.options.get(name).filter(|value| !value.is_empty())
     }
 }
 
@@ -261,6 +299,29 @@ impl<'a> Connection<'a> {
         bail!(SourceError(said.split_whitespace().collect::<Vec<_>>().join(" ")))
     }
 
+    pub fn is_broken(&self) -> bool {
+        // SAFETY: see the type.
+        unsafe { (self.api.status)(self.handle) != 0 }
+    }
+
+    pub fn login(&self) -> Login {
+        let (api, handle) = (self.api, self.handle);
+        // SAFETY: see the type. The array of options is null only without memory.
+        unsafe {
+            let options = (api.options)(handle);
+            Login {
+                host: text((api.host)(handle)),
+                port: text((api.port)(handle)),
+                password: ((api.used_password)(handle) == 1).then(|| text((api.password)(handle))),
+                options: Options(if options.is_null() {
+                    Vec::new()
+                } else {
+                    take_options(api, options)
+                }),
+            }
+        }
+    }
+
     /// Waits up to `timeout` for input, and has libpq read it.
     fn wait(&mut self, timeout: Duration) -> anyhow::Result<()> {
         // SAFETY: see the type.
@@ -284,6 +345,16 @@ impl<'a> Connection<'a> {
         self.check(unsafe { (self.api.send)(self.handle, statements.as_ptr()) } == 1)
     }
 
+    /// Whether the next answer is there, after up to `timeout`.
+    pub fn is_answered(&mut self, timeout: Duration) -> anyhow::Result<bool> {
+        // SAFETY: see the type.
+        let is_busy = |this: &Self| unsafe { (this.api.is_busy)(this.handle) } == 1;
+        if is_busy(self) {
+            self.wait(timeout)?;
+        }
+        Ok(!is_busy(self))
+    }
+
     /// The next answer; `None` after the last.
     pub fn reply(&mut self) -> anyhow::Result<Option<Reply>> {
         let api = self.api;
@@ -304,9 +375,9 @@ impl<'a> Connection<'a> {
                     .collect()
             };
             let reply = match (api.result_status)(result) {
-                COMMAND_OK => Some(Reply::Done),
+                EMPTY_QUERY | COMMAND_OK => Some(Reply::Done),
                 TUPLES_OK => Some(Reply::Rows((0..(api.rows)(result)).map(row).collect())),
-                COPY_OUT | COPY_BOTH => Some(Reply::Copy),
+                COPY_OUT | COPY_IN | COPY_BOTH => Some(Reply::Copy),
                 _ => None,
             };
             (api.clear)(result);
@@ -315,18 +386,29 @@ impl<'a> Connection<'a> {
         self.check(reply.is_some()).map(|()| reply)
     }
 
-    /// Runs statements and returns the rows of the last one that has any. After an error the connection is not usable.
+    /// Runs statements and returns the rows of the last one that has any.
     pub fn query(&mut self, statements: &str) -> anyhow::Result<Vec<Vec<String>>> {
         self.send(statements)?;
+        self.last_rows()
+    }
+
+    /// The same for statements that were sent. If one fails, the connection can be used again.
+    pub fn last_rows(&mut self) -> anyhow::Result<Vec<Vec<String>>> {
         let mut last = Vec::new();
-        while let Some(reply) = self.reply()? {
-            match reply {
-                Reply::Rows(rows) => last = rows,
-                Reply::Done => {}
-                Reply::Copy => bail!("the source answered a query with a copy"),
+        loop {
+            match self.reply() {
+                Ok(Some(Reply::Rows(rows))) => last = rows,
+                Ok(Some(Reply::Done)) => {}
+                Ok(Some(Reply::Copy)) => bail!("the source answered a query with a copy"),
+                Ok(None) => return Ok(last),
+                Err(error) => {
+                    if error.is::<SourceError>() {
+                        self.reply().ok(); // the end of the answers
+                    }
+                    return Err(error);
+                }
             }
         }
-        Ok(last)
     }
 
     /// The first `N` fields of the first row.
@@ -351,6 +433,12 @@ impl<'a> Connection<'a> {
             }
         }
         Ok(Received::Nothing)
+    }
+
+    /// Ends a copy to the server, whose answer follows.
+    pub fn end_copy(&mut self) -> anyhow::Result<()> {
+        // SAFETY: see the type.
+        self.check(unsafe { (self.api.end_copy)(self.handle, null()) } == 1)
     }
 
     /// Sends a message of a copy.

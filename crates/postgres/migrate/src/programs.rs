@@ -19,6 +19,15 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Lines of a failed program's output that an error shows.
 const LINES_SHOWN: usize = 20;
 
+/// Keeps the variables that tell how to log in to a source from a program.
+pub fn remove_credentials(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"PG") || name == "SIXFOLD_IMPORT_FROM" {
+            command.env_remove(name);
+        }
+    }
+}
+
 /// See the module's description.
 pub(crate) struct Programs<'a> {
     pub context: &'a Context,
@@ -55,11 +64,7 @@ impl<'a> Programs<'a> {
 
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.bin.join(program));
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"PG") || name == "SIXFOLD_IMPORT_FROM" {
-                command.env_remove(name);
-            }
-        }
+        remove_credentials(&mut command);
         if let Some((user, group)) = self.context.user {
             command.uid(user).gid(group);
         }
@@ -73,6 +78,12 @@ impl<'a> Programs<'a> {
 
     /// Runs a command to its end and returns its output, which goes through a file so that the program survives us.
     pub fn run(&self, command: &mut Command) -> anyhow::Result<String> {
+        let doing = format!("running {}", command.get_program().display());
+        self.run_showing(command, &doing)
+    }
+
+    /// The same with these words in its lines of progress.
+    pub fn run_showing(&self, command: &mut Command, doing: &str) -> anyhow::Result<String> {
         let program = PathBuf::from(command.get_program());
         let (path, begun) = (self.workspace.join("output"), Instant::now());
         // volatile: a log
@@ -90,8 +101,9 @@ impl<'a> Programs<'a> {
             if let Some(status) = child.try_wait()? {
                 break status;
             }
-            self.context.progress(|| {
-                format!("running {} ({} s)", program.display(), begun.elapsed().as_secs())
+            self.context.progress(|| match begun.elapsed().as_secs() {
+                0 => doing.to_owned(),
+                seconds => format!("{doing} ({seconds} s)"),
             })?;
             std::thread::sleep(POLL_EVERY);
         };

@@ -53,6 +53,11 @@ pub(crate) enum CheckName {
     Extensions,
     /// Free space.
     Space,
+    /// In a logical import: tables without a replica identity.
+    #[value(alias = "identity")]
+    Identities,
+    /// In a logical import: DDL on the source since the schema was copied.
+    Ddl,
 }
 
 impl UserArgs {
@@ -90,6 +95,8 @@ impl MigrationArgs {
             CheckName::Collations => Check::Collations,
             CheckName::Extensions => Check::Extensions,
             CheckName::Space => Check::Space,
+            CheckName::Identities => Check::Identities,
+            CheckName::Ddl => Check::Ddl,
         };
         context.ignored = self.ignore.iter().map(check).collect();
         signals::install().map(|()| context)

@@ -2,6 +2,7 @@
 
 mod command_line;
 pub(crate) mod full;
+mod logical;
 pub(crate) mod support;
 
 use anyhow::Result;

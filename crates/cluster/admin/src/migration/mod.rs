@@ -1,22 +1,29 @@
 //! Import, export and the major upgrade. This chooses the step and waits for the effect. The `migrate` crate moves the
-//! default engine's data; `replicated` and `clones` that of an engine with a `Migration`.
+//! default engine's data; `replicated` and `clones` that of an engine with a `Migration`. `replicated` and `logical` both
+//! copy into the volume of `loading`.
 
 mod clones;
+mod loading;
+mod logical;
 mod outcomes;
 mod replicated;
 
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use migrate::import::{Online, Source, check_directory, from_directory};
+use migrate::logical::LogicalImport;
+#[doc(hidden)]
+pub use migrate::logical::Options as LogicalOptions;
 pub use migrate::{Check, Context};
 #[doc(hidden)]
-pub use outcomes::{Comparison, Proof};
+pub use outcomes::{Checksums, Comparison, Method, Proof};
 pub use outcomes::{Destination, Exported, Imported, Outcome, Step, Upgraded};
 use pgwal::Version;
 use registry::{Client, EngineVersion, NameSuffix, VolumeInfo, WithEngine};
 
+use self::loading::Loading;
 use crate::refusal::{Field, Reason};
 use crate::{Progress, engines, volumes, wait_for};
 
@@ -37,33 +44,48 @@ pub fn import(
     step: Step,
     progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
-    import_comparing(context, from, destination, (step, Comparison::default()), progress)
+    import_by(context, from, destination, (step, Method::default()), progress)
 }
 
-/// The same with a choice of the comparison.
+/// The same with a choice of the method.
 #[doc(hidden)]
-pub fn import_comparing(
+pub fn import_by(
     context: &Context,
     from: &str,
     destination: Destination<'_>,
-    (step, comparison): (Step, Comparison),
+    (step, Method { logical, comparison }): (Step, Method),
     progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
+    let loading = |engine| Loading { context, engine, destination, progress };
     for (engine, migration) in
         engines::all().filter_map(|engine| Some((engine, engine.migration()?)))
     {
         if let Some(source) = migration.source(from).transpose()? {
-            return replicated::Import {
-                context,
-                engine,
-                migration,
-                source,
-                destination,
-                comparison,
-                progress,
-            }
-            .run(step);
+            ensure!(
+                logical.is_none(),
+                "--logical is for PostgreSQL; leave it out, as every import of {} is logical",
+                engine.profile().server
+            );
+            return replicated::Import { loading: loading(engine), migration, source, comparison }
+                .run(step);
         }
+    }
+    let (loading, name) = (loading(engines::EngineRef::default()), destination.name);
+    migrate::import::check_name(name)?;
+    if logical.is_some() || loading.find()?.is_some() {
+        let Source::Server(url) = Source::parse(from)? else {
+            bail!(
+                "a logical import into volume {name} reads a running server; give its URL with --from"
+            );
+        };
+        let options = logical.unwrap_or_default();
+        let source = LogicalImport::new(
+            context,
+            url,
+            (name, migrate::import::slot_name(context, name)?),
+            options,
+        )?;
+        return logical::Import { loading, source, wanted: options.version, comparison }.run(step);
     }
     ensure!(
         comparison == Comparison::default(),

@@ -44,6 +44,28 @@ pub enum Proof {
     Compared(Compared),
     /// Nothing does.
     Skipped,
+    /// It is a logical import.
+    Checksums(Checksums),
+}
+
+/// What the cutover of a logical import has found.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Checksums {
+    /// `None` if the tables were not compared.
+    pub compared: Option<migrate::logical::Compared>,
+    /// In the source's WAL.
+    pub position: Lsn,
+    pub roles_without_password: Vec<String>,
+}
+
+/// How an import copies, and what it compares.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Method {
+    /// By logical replication. An unfinished import of that kind is continued as one without this.
+    pub logical: Option<migrate::logical::Options>,
+    pub comparison: Comparison,
 }
 
 /// When an import that is not physical compares the copy with the source.

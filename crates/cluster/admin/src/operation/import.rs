@@ -10,7 +10,7 @@ use super::job::{Job, Stop};
 use super::record::Record;
 use crate::Progress;
 use crate::front_end::FrontEnd;
-use crate::migration::{Comparison, Destination, Outcome, Step, import_comparing};
+use crate::migration::{Comparison, Destination, Method, Outcome, Step, import_by};
 use crate::records::operations::{Entry, Import, Operation};
 use crate::records::store::is_conflict;
 use crate::volumes::has_unfinished_import;
@@ -20,13 +20,13 @@ pub fn import(
     mut context: Context,
     from: &str,
     destination: Destination<'_>,
-    (step, comparison): (Step, Comparison),
+    (step, method): (Step, Method),
     progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
     let name = destination.name;
     migrate::import::check_name(name)?;
     if step == Step::Check {
-        return import_comparing(&context, from, destination, (step, comparison), progress);
+        return import_by(&context, from, destination, (step, method), progress);
     }
     let front = FrontEnd::command(&context.control);
     let job = Job::new(&front, record(&context, destination, step)?, None, progress);
@@ -38,15 +38,16 @@ pub fn import(
     }
     context.observe(job.live.clone());
     job.publish()?;
-    let run =
-        |step, comparison| import_comparing(&context, from, destination, (step, comparison), &job);
-    let mut outcome = job.published(|| run(step, comparison));
+    let run = |step, method| import_by(&context, from, destination, (step, method), &job);
+    let mut outcome = job.published(|| run(step, method));
     let is_cancelled = outcome.is_err() && job.stop() == Some(Stop::Cancelled);
     if is_cancelled {
         *lock(&job.live.stop) = None;
         job.live.is_committed.store(true, std::sync::atomic::Ordering::Relaxed);
         outcome = if has_unfinished_import(job.control, name)? {
-            job.published(|| run(Step::Cancel, Comparison::default()))
+            job.published(|| {
+                run(Step::Cancel, Method { comparison: Comparison::default(), ..method })
+            })
         } else {
             Ok(Outcome::Cancelled)
         };

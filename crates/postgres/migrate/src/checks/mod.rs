@@ -39,6 +39,10 @@ pub enum Check {
     Extensions,
     /// The disks have room for the uncompressed size.
     Space,
+    /// Every table of a logical import has a replica identity. Otherwise only its insertions are followed.
+    Identities,
+    /// No DDL has run on the source of a logical import since its schema was copied.
+    Ddl,
 }
 
 impl Check {
@@ -47,13 +51,23 @@ impl Check {
             Check::Collations => "collations",
             Check::Extensions => "extensions",
             Check::Space => "space",
+            Check::Identities => "identities",
+            Check::Ddl => "ddl",
         }
     }
 }
 
 /// Fails with all problems that are not ignored, and warns of the others.
 fn judge(context: &Context, problems: &[(Check, String)]) -> anyhow::Result<()> {
-    let mut refusals = Vec::new();
+    judge_with(context, Vec::new(), problems)
+}
+
+/// The same, with `refusals` that cannot be ignored.
+pub(crate) fn judge_with(
+    context: &Context,
+    mut refusals: Vec<String>,
+    problems: &[(Check, String)],
+) -> anyhow::Result<()> {
     for (check, problem) in problems {
         match context.ignored.contains(check) {
             true => context.say(&format!("warning: {problem}")),
@@ -74,7 +88,7 @@ pub(crate) fn version(major: &str) -> anyhow::Result<Version> {
     major.parse().ok().with_context(|| {
         let known: Vec<String> = Version::ALL.iter().map(ToString::to_string).collect();
         format!(
-            "the source is PostgreSQL {major}, and Sixfold runs {}; upgrade it with pg_upgrade first, or use pg_dump",
+            "the source is PostgreSQL {major}, and Sixfold runs {}; import it with --logical",
             known.join(", ")
         )
     })
@@ -85,7 +99,7 @@ pub(crate) fn build_options(values: [u32; 5]) -> anyhow::Result<()> {
     for ((name, usual), value) in BUILD_OPTIONS.into_iter().zip(values) {
         ensure!(
             value == usual,
-            "the source was built with {name} = {value}, and Sixfold needs {usual}; use pg_dump"
+            "the source was built with {name} = {value}, and Sixfold needs {usual}; import it with --logical"
         );
     }
     Ok(())
@@ -95,7 +109,7 @@ pub(crate) fn build_options(values: [u32; 5]) -> anyhow::Result<()> {
 pub(crate) fn control_file(control: &ControlFile) -> anyhow::Result<()> {
     ensure!(
         control.max_align == 8 && control.float8_by_value,
-        "the source is from a 32-bit system; use pg_dump"
+        "the source is from a 32-bit system; import it with --logical"
     );
     let (blocks, name_length) =
         (control.relation_segment_blocks, control.name_length.saturating_sub(1));

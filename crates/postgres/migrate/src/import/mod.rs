@@ -134,6 +134,16 @@ impl Destination {
     }
 }
 
+/// What the replication slots of an import into this volume are called, from any host of the installation.
+#[doc(hidden)]
+pub fn slot_name(context: &Context, volume: &str) -> anyhow::Result<String> {
+    let installation = context.read(registry::Client::topology)?.cluster;
+    Ok(format!(
+        "sixfold_import_{:08x}",
+        crc32c::crc32c(format!("{installation} {volume}").as_bytes())
+    ))
+}
+
 /// Fails unless a user may give a volume this name.
 pub fn check_name(name: &str) -> anyhow::Result<()> {
     let is_allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');

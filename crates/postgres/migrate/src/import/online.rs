@@ -73,11 +73,8 @@ impl<'a> Online<'a> {
         destination: Destination,
     ) -> anyhow::Result<Online<'a>> {
         let options = Options::parse(context, source)?;
-        let key = crc32c::crc32c(
-            format!("{} {}", context.read(registry::Client::topology)?.cluster, destination.name)
-                .as_bytes(),
-        );
-        Ok(Online { context, destination, options, slot: format!("sixfold_import_{key:08x}") })
+        let slot = super::slot_name(context, &destination.name)?;
+        Ok(Online { context, destination, options, slot })
     }
 
     fn connect(&self) -> anyhow::Result<Server<'_>> {

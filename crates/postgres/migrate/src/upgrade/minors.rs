@@ -29,6 +29,18 @@ pub(super) fn cause(
     ))
 }
 
+/// The same for a `pg_dump` whose archive has failed with this output.
+pub(crate) fn cause_in_dump(new: &Programs<'_>, output: &str) -> Option<String> {
+    let (found, needed) = (release(new)?, first_with_attribute_versions(new.version));
+    (found.minor < needed.minor && output.contains(ATTRIBUTE_VERSION)).then(|| {
+        format!(
+            "pg_dump {} is too old for the source, whose tables have the column option pg_attver\n{}",
+            name(found),
+            remedy(new, needed)
+        )
+    })
+}
+
 /// A note for any other failure, if the new release is the older one.
 pub(super) fn suspicion(old: &Programs<'_>, new: &Programs<'_>) -> Option<String> {
     let (source, found) = (release(old)?, release(new)?);

@@ -26,7 +26,9 @@ use crate::programs::Programs;
 use crate::settings::Settings;
 use crate::workspace::{Workspace, remove_entries};
 pub use lease::Lease;
+pub(crate) use minors::cause_in_dump;
 use pg_upgrade::Cluster;
+pub(crate) use pg_upgrade::origins_limit;
 use slots::Slots;
 use subscriptions::Subscriptions;
 

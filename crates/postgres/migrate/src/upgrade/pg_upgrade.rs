@@ -85,12 +85,12 @@ pub(super) fn literal(text: &str) -> String {
 
 /// The line that lets a server of this version track so many replication origins, and some more.
 pub(super) fn room_for_origins(version: Version, count: usize) -> String {
-    let name = if version >= Version::V18 {
-        "max_active_replication_origins"
-    } else {
-        "max_replication_slots"
-    };
-    format!("{name} = {}\n", count + 10)
+    format!("{} = {}\n", origins_limit(version), count + 10)
+}
+
+/// The setting that limits the number of replication origins.
+pub(crate) fn origins_limit(version: Version) -> &'static str {
+    if version >= Version::V18 { "max_active_replication_origins" } else { "max_replication_slots" }
 }
 
 /// Upgrades `old`, which has so many subscriptions and origins, into `new`.

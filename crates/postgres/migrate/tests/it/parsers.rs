@@ -1,8 +1,9 @@
-//! Tar archives, settings and `pg_class`: what was written is read back, and other bytes do no harm.
+//! Tar archives, settings, `pg_class` and a dump's contents: what was written is read back, and other bytes do no harm.
 
 use migrate::conf::{format_line, parse_line};
 use migrate::system_catalogs::{mapped, on_page, pg_class};
 use migrate::tar::{Event, Reader};
+use migrate::toc;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -112,6 +113,25 @@ proptest! {
         let line = format_line("app.x", &value);
         prop_assert_eq!(line.lines().count(), 1);
         prop_assert_eq!(parse_line(&line), Some(("app.x".to_owned(), value)));
+    }
+
+    #[test]
+    fn a_listing_gives_its_entries_whatever_their_names(
+        all in vec((any::<(u32, u32)>(), vec(0..9u32, 0..3), "[0-9; :a-z\t]{0,20}"), 0..9),
+    ) {
+        let (mut listing, mut entries) = (";\n; Selected TOC Entries:\n".to_owned(), Vec::new());
+        for (number, (object, dependencies, name)) in (0..).zip(all) {
+            listing += &format!("{number}; {} {} INDEX public {name}\n", object.0, object.1);
+            let numbers: String = dependencies.iter().map(|on| format!(" {on}")).collect();
+            listing += &format!(";\tdepends on:{numbers}\n");
+            entries.push(toc::Entry { number, object, dependencies });
+        }
+        prop_assert_eq!(&toc::parse(&listing), &entries);
+        let found = toc::with_dependents(&entries, |entry| entry.number == 0, |_| true);
+        for entry in &entries {
+            let follows = entry.dependencies.iter().any(|on| found.contains(on));
+            prop_assert_eq!(found.contains(&entry.number), follows || entry.number == 0);
+        }
     }
 
     #[test]

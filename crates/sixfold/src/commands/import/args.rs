@@ -21,6 +21,7 @@ impl std::fmt::Debug for Source {
   sixfold import --from postgres://admin@db1 --replace --cutover   once its clients have stopped: serve it as `main`
   sixfold import --from /var/lib/postgresql/15/main --volume shop --port 6000
   sixfold import --from postgres://admin@db1 --volume shop --check --control 10.0.0.1:7300
+  sixfold import --from postgres://admin@db1 --volume shop --logical --engine-version 18
   sixfold import --from mysql://admin@db2 --volume wiki
   sixfold import --from mysql://admin@db2 --volume wiki --cutover --compare-again
 
@@ -28,6 +29,9 @@ Copies a whole PostgreSQL cluster physically into a new volume of the same major
 PostgreSQL and the extensions that will serve the volume. An interrupted import resumes when it is run again.
 
 The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.
+
+With --logical it copies by logical replication instead: from PostgreSQL 13 or later, also on RDS, Aurora or Cloud SQL,
+into the same or a later version. The role must also be a member of the tables' owners.
 
 A MariaDB server is dumped with its accounts, followed through its binary log, and compared with the copy.
 Its password goes into MYSQL_PWD.")]
@@ -42,6 +46,16 @@ pub(crate) struct ImportArgs {
     /// If that volume exists, move its instances and endpoints to the import, and keep it as NAME.before-N.
     #[arg(long)]
     pub replace: bool,
+    /// Copy by logical replication, which needs no superuser and no access to the source's files.
+    #[arg(long, conflicts_with = "source_stopped")]
+    pub logical: bool,
+    /// With --logical: PostgreSQL's major version of the new volume [default: the oldest installed one that is not older
+    /// than the source or the replaced volume].
+    #[arg(long, value_name = "VERSION", alias = "pg-version", requires = "logical")]
+    pub engine_version: Option<pgwal::Version>,
+    /// With --logical: how many tables to copy, index or compare at once [default: 4].
+    #[arg(long, value_name = "N", requires = "logical", value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub jobs: Option<u8>,
     /// Finish the import, provided that the source has stopped writing. It takes over from a running `sixfold import`.
     #[arg(long, group = "step")]
     pub cutover: bool,
@@ -51,13 +65,13 @@ pub(crate) struct ImportArgs {
     /// For MariaDB: compare every table again while writes are stopped, which also finds changes that bypassed the binary log.
     #[arg(long, requires = "cutover")]
     pub compare_again: bool,
-    /// For MariaDB: do not compare the copy with the source.
+    /// For MariaDB and --logical: do not compare the tables of the copy with the source.
     #[arg(long, conflicts_with_all = ["compare_again", "check", "cancel"])]
     pub no_compare: bool,
     /// Run the checks and change nothing.
     #[arg(long, group = "step")]
     pub check: bool,
-    /// Delete an unfinished import, and drop its replication slot on the source.
+    /// Delete an unfinished import, and drop its replication slots and publications on the source.
     #[arg(long, group = "step")]
     pub cancel: bool,
     /// In a development cluster: serve the finished volume on this port, as `sixfold dev serve` does.

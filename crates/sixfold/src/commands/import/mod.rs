@@ -4,7 +4,8 @@ pub(crate) mod args;
 
 use admin::Terminal;
 use admin::migration::{
-    Comparison, Context, Destination, Imported, Outcome, Proof, Step, check_source,
+    Checksums, Comparison, Context, Destination, Imported, LogicalOptions, Method, Outcome, Proof,
+    Step, check_source,
 };
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
@@ -34,12 +35,14 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         (_, true) => Comparison::Again,
         _ => Comparison::Following,
     };
+    let jobs = args.jobs.map_or(LogicalOptions::default().jobs, usize::from);
+    let logical = args.logical.then_some(LogicalOptions { version: args.engine_version, jobs });
     let has_begun = !args.cancel || admin::volumes::has_unfinished_import(&context.control, name)?;
     let (value, text) = match admin::operation::import(
         context.clone(),
         source,
         destination,
-        (step, comparison),
+        (step, Method { logical, comparison }),
         &Terminal,
     )? {
         Outcome::Imported(imported) => return serve(args, &context, &imported),
@@ -69,9 +72,20 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
 fn describe(proof: &Proof) -> (Value, String) {
     let found = match proof {
         Proof::Physical => return (Value::Null, String::new()),
-        Proof::Skipped => {
+        Proof::Skipped | Proof::Checksums(Checksums { compared: None, .. }) => {
             let text = "The copy was NOT compared with the source, and may have other rows.\n";
             return (json!({ "kind": "skipped" }), text.to_owned());
+        }
+        Proof::Checksums(Checksums { compared: Some(found), position, .. }) => {
+            let (tables, rows) = (found.tables, found.rows);
+            let text = format!(
+                "All tables ({tables}, with {rows} rows) have the source's row counts and checksums at its LSN {position}.\n"
+            );
+            let value = json!({
+                "kind": "writes_stopped", "tables": tables, "tables_with_writes_stopped": tables, "repaired": [],
+                "rows": rows, "source_lsn": position.to_string(),
+            });
+            return (value, text);
         }
         Proof::Compared(found) => found,
     };
@@ -144,7 +158,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         (None, _) => String::new(),
     };
     text += &admin::volumes::copy_note(&context.control, volume);
-    let value = json!({ "imported": {
+    let mut value = json!({ "imported": {
         "name": name,
         "id": volume.id.to_string(),
         "engine_version": version,
@@ -153,6 +167,9 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
         "url": url,
         "comparison": comparison,
     }});
+    if let Proof::Checksums(found) = proof {
+        value["imported"]["roles_without_password"] = json!(found.roles_without_password);
+    }
     print_either(args.to.json, &value, || text)?;
     started
         .map(drop)

@@ -1,0 +1,287 @@
+//! The end of a logical import: the copy gets the source's last changes and is compared with it, and a clone of the copy
+//! gets what replication does not carry (rule M34).
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use types::Lsn;
+
+use super::session::{Session, Target, array, identifier};
+use super::state::{self, Record, State};
+use super::survey::{self, Table};
+use super::{
+    LogicalImport, compare, extension_tables, large_objects, listed, publication, roles, sequences,
+    subscription,
+};
+use crate::checks::{Check, judge_with};
+
+/// So long the source must not have changed any table.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+const QUIET_ATTEMPTS: usize = 3;
+const POLL_EVERY: Duration = Duration::from_millis(10);
+const COPY_POLL_EVERY: Duration = Duration::from_millis(200);
+/// A subscription that has failed so often during one wait is not going to catch up. A restart costs each worker one or two.
+const FAILURES_MAX: u64 = 5;
+
+/// What the comparison has covered.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Compared {
+    pub tables: usize,
+    pub rows: u64,
+}
+
+/// What only a write on the source changes.
+#[derive(PartialEq, Eq)]
+struct Mark {
+    /// By database.
+    positions: Vec<[String; 2]>,
+    sequences: Vec<Vec<String>>,
+}
+
+/// A copy that has everything that the source has committed. No other command works on it until this is dropped.
+pub struct Cutover<'a> {
+    import: &'a LogicalImport<'a>,
+    target: Target<'a>,
+    state: State<'a>,
+    source: Session<'a>,
+    record: Record,
+    mark: Mark,
+    /// The source's WAL position at which it was found quiet.
+    pub position: Lsn,
+}
+
+impl<'a> Cutover<'a> {
+    /// Completes the copy in `dir` if that is still needed, and waits until it has caught up with a source that has stopped writing.
+    pub fn begin(import: &'a LogicalImport<'a>, dir: &Path) -> anyhow::Result<Cutover<'a>> {
+        let (context, target) = (import.context, Target::find(import.context, dir)?);
+        let mut state = State::open(&target)?;
+        while !state.try_lock()? {
+            context.progress(|| {
+                "waiting for the other command of this import to finish its step".to_owned()
+            })?;
+            std::thread::sleep(POLL_EVERY);
+        }
+        let (record, source) = (state.record()?, import.source.connect_default()?);
+        let mark = Mark { positions: Vec::new(), sequences: Vec::new() };
+        let mut cutover =
+            Cutover { import, target, state, source, record, mark, position: Lsn::ZERO };
+        // First, because DDL may be why replication does not go on.
+        cutover.check_schema(true)?;
+        cutover.wait_until_prepared()?;
+        cutover.wait_until_quiet()?;
+        import.refresh_views(&cutover.target, &mut cutover.state, &mut cutover.record)?;
+        Ok(cutover)
+    }
+
+    fn check_schema(&mut self, warns: bool) -> anyhow::Result<()> {
+        let context = self.import.context;
+        if !warns && context.ignored.contains(&Check::Ddl) {
+            return Ok(());
+        }
+        let changes = self.import.schema_changes(&mut self.state, &self.record)?;
+        let problem = (!changes.is_empty()).then(|| {
+            let text = format!(
+                "DDL on the source has changed these, and the copy does not have that: {}. Undo it there, or remove the import \
+                 with --cancel and begin again",
+                listed(&changes)
+            );
+            (Check::Ddl, text)
+        });
+        judge_with(context, Vec::new(), problem.as_slice())
+    }
+
+    fn wait_until_prepared(&mut self) -> anyhow::Result<()> {
+        let failures = subscription::failures(&mut self.state.session)?;
+        while let Some(line) =
+            self.import.prepare(&self.target, &mut self.state, &mut self.record)?
+        {
+            publication::confirmed(&mut self.source, &self.record.slots())?;
+            self.check_replicating(failures)?;
+            self.import.context.progress(|| line)?;
+            std::thread::sleep(COPY_POLL_EVERY);
+        }
+        Ok(())
+    }
+
+    fn check_replicating(&mut self, failures_before: u64) -> anyhow::Result<()> {
+        let allowed = failures_before + FAILURES_MAX * self.record.slots().len().max(1) as u64;
+        if subscription::failures(&mut self.state.session)? < allowed {
+            return Ok(());
+        }
+        bail!(
+            "the copy cannot apply the source's changes: {}",
+            subscription::last_error(&self.target)
+        )
+    }
+
+    /// Waits until the copy has durably applied every transaction that has committed by now, and returns where it is then.
+    fn catch_up(&mut self) -> anyhow::Result<Mark> {
+        let failures = subscription::failures(&mut self.state.session)?;
+        // Its commit also flushes those that were asynchronous.
+        let written = self
+            .source
+            .value("SELECT pg_logical_emit_message(true, 'sixfold_import', '') - '0/0'")?;
+        self.position = Lsn(written.parse()?);
+        while let Some(confirmed) = publication::confirmed(&mut self.source, &self.record.slots())?
+            && confirmed < self.position
+        {
+            self.check_replicating(failures)?;
+            let lag = input::size::format(self.position.0 - confirmed.0);
+            self.import
+                .context
+                .progress(|| format!("waiting for the copy, which is {lag} of WAL behind"))?;
+            std::thread::sleep(POLL_EVERY);
+        }
+        let read = |database: &state::Database| {
+            sequences::read(&mut self.import.source.connect(&database.name)?)
+        };
+        let sequences = self.record.databases.iter().map(read).collect::<anyhow::Result<_>>()?;
+        Ok(Mark { positions: subscription::positions(&mut self.state.session)?, sequences })
+    }
+
+    /// Catches up, and says what has been written since the mark, if anything.
+    fn writes(&mut self) -> anyhow::Result<Option<String>> {
+        // Before the catch-up, so that a transaction is either seen here or has arrived by then.
+        let names = array(self.record.databases.iter().map(|database| &database.name));
+        let open = self.source.column(&format!(
+            "SELECT format('session %s of role %s', pid, usename) FROM pg_stat_activity
+             WHERE backend_xid IS NOT NULL AND usename IS NOT NULL AND datname = ANY ({names})
+             UNION ALL SELECT format('prepared transaction %L', gid) FROM pg_prepared_xacts WHERE database = ANY ({names})"
+        ))?;
+        let now = self.catch_up()?;
+        let before = std::mem::replace(&mut self.mark, now);
+        let moved =
+            self.mark.positions.iter().find(|position| !before.positions.contains(position));
+        let mut advanced =
+            self.record.databases.iter().zip(self.mark.sequences.iter().zip(&before.sequences));
+        Ok(if let Some([database, _]) = moved {
+            Some(format!("tables of database {database} have changed"))
+        } else if let Some((database, _)) = advanced.find(|(_, (now, before))| now != before) {
+            Some(format!("a sequence of database {} has advanced", database.name))
+        } else {
+            (!open.is_empty())
+                .then(|| format!("these have written and not ended: {}", listed(&open)))
+        })
+    }
+
+    fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
+        self.mark = self.catch_up()?;
+        let mut found = String::new();
+        for _ in 0..QUIET_ATTEMPTS {
+            std::thread::sleep(QUIET_FOR);
+            match self.writes()? {
+                Some(writes) => found = writes,
+                None => return Ok(()),
+            }
+        }
+        bail!(
+            "the source is still being written to ({found}); stop its clients, and run --cutover again"
+        )
+    }
+
+    /// Fails if the source has been written to since [`Cutover::begin`].
+    pub fn check_unchanged(&mut self) -> anyhow::Result<()> {
+        let position = self.position;
+        let writes = self.writes()?;
+        self.position = position;
+        if let Some(writes) = writes {
+            bail!(
+                "the source was written to during the cutover ({writes}); stop its clients, and run --cutover again"
+            );
+        }
+        self.check_schema(false)
+    }
+
+    /// Compares the large objects, and with `has_tables` every table. What differs is named, and is then copied again.
+    pub fn compare(&mut self, has_tables: bool) -> anyhow::Result<Compared> {
+        let (import, mut compared, mut problems) = (self.import, Compared::default(), Vec::new());
+        let mut repeated: Vec<(usize, Vec<String>)> = Vec::new();
+        for (index, database) in self.record.databases.iter_mut().enumerate() {
+            let (name, servers) = (&database.name, [&import.source, &self.target.endpoint]);
+            if has_tables {
+                let mut tables = survey::tables(&mut import.source.connect(name)?)?;
+                tables.retain(|table: &Table| table.is_logged);
+                let found = compare::tables(servers, name, &tables, import.options.jobs)?;
+                compared = Compared {
+                    tables: compared.tables + tables.len(),
+                    rows: compared.rows + found.rows,
+                };
+                let describe = |(table, how): &(&Table, String)| {
+                    format!("table {} ({how}) in database {name}", table.name)
+                };
+                problems.extend(found.differing.iter().map(describe));
+                if !found.differing.is_empty() {
+                    repeated.push((
+                        index,
+                        found.differing.iter().map(|(table, _)| table.quoted.clone()).collect(),
+                    ));
+                }
+            }
+            let objects = large_objects::differing(servers, name, import.options.jobs)?;
+            problems
+                .extend(objects.iter().map(|id| format!("large object {id} in database {name}")));
+            if !objects.is_empty() {
+                (database.has_large_objects, database.is_prepared) = (false, false);
+            }
+        }
+        if problems.is_empty() {
+            return Ok(compared);
+        }
+        // A write would explain it, and needs no new copy.
+        self.check_unchanged()?;
+        repeated.iter().for_each(|(index, _)| self.record.databases[*index].is_prepared = false);
+        self.state.save(&self.record)?;
+        for (index, tables) in &repeated {
+            let state::Database { name, subscription, .. } = &self.record.databases[*index];
+            let tables: Vec<&str> = tables.iter().map(String::as_str).collect();
+            subscription.iter().try_for_each(|subscription| {
+                subscription::copy_again(&mut self.target.connect(name)?, subscription, &tables)
+            })?;
+        }
+        bail!(
+            "the copy differs from the source in {}. The import copies these again; run --cutover once more",
+            listed(&problems)
+        )
+    }
+
+    /// Makes the clone of the copy that runs in `dir` an ordinary database. Returns the roles without a password.
+    pub fn finish(&self, dir: &Path) -> anyhow::Result<Vec<String>> {
+        let (clone, record) = (Target::find(self.import.context, dir)?, &self.record);
+        ensure!(State::find(&clone)?.is_some(), "the clone of the copy is not complete");
+        for (database, sequences) in record.databases.iter().zip(&self.mark.sequences) {
+            let finish = || {
+                let mut session = clone.connect(&database.name)?;
+                database
+                    .subscription
+                    .iter()
+                    .try_for_each(|name| subscription::remove(&mut session, name))?;
+                extension_tables::copy(
+                    &mut self.import.source.connect(&database.name)?,
+                    &mut session,
+                )?;
+                sequences.iter().try_for_each(|statements| session.run(statements))?;
+                session.run(&roles::disown(&record.internal_roles))?;
+                session.run(&database.release)
+            };
+            finish().with_context(|| format!("cannot finish database {}", database.name))?;
+        }
+        let mut session = clone.connect_any()?;
+        session.run(&format!("DROP DATABASE {} WITH (FORCE)", state::DATABASE))?;
+        let removals =
+            record.internal_roles.iter().map(|role| format!("DROP ROLE {};", identifier(role)));
+        session.run(&(removals.collect::<String>() + &record.settings))?;
+        self.import.warn_of_passwords(record);
+        Ok(record.roles_without_password.clone())
+    }
+
+    /// Stops the copy's subscriptions, so that their slots can be dropped.
+    pub fn unsubscribe(&self) -> anyhow::Result<()> {
+        for state::Database { name, subscription, .. } in &self.record.databases {
+            subscription.iter().try_for_each(|subscription| {
+                subscription::disable(&mut self.target.connect(name)?, subscription)
+            })?;
+        }
+        Ok(())
+    }
+}

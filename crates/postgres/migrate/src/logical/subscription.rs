@@ -1,0 +1,117 @@
+//! The target's subscriptions, one in each database that has tables.
+
+use std::time::Duration;
+
+use super::session::{Session, Target, array, literal};
+use crate::excerpt;
+
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// How much of the server's log is searched for its last error.
+const LOG_LINES: usize = 200;
+
+/// Creates it, disabled, and its slot of the same name on the source.
+pub(super) fn create(
+    target: &mut Session<'_>,
+    name: &str,
+    connection: &str,
+    publications: &[String],
+) -> anyhow::Result<()> {
+    let statement = format!(
+        "CREATE SUBSCRIPTION {name} CONNECTION {} PUBLICATION {} WITH (enabled = false, streaming = off)",
+        literal(connection),
+        publications.join(", ")
+    );
+    target.run_showing(
+        &statement,
+        "waiting for the source's open transactions to end, to create a replication slot",
+    )
+}
+
+/// Points it at the source, as this run of the command reaches that.
+pub(super) fn connect(
+    target: &mut Session<'_>,
+    name: &str,
+    connection: &str,
+) -> anyhow::Result<()> {
+    target.run(&format!("ALTER SUBSCRIPTION {name} CONNECTION {}", literal(connection)))
+}
+
+pub(super) fn enable(target: &mut Session<'_>, name: &str) -> anyhow::Result<()> {
+    target.run(&format!("ALTER SUBSCRIPTION {name} ENABLE"))
+}
+
+/// Returns when its workers have ended, and so between two of the source's transactions.
+pub(super) fn disable(target: &mut Session<'_>, name: &str) -> anyhow::Result<()> {
+    target.run(&format!("ALTER SUBSCRIPTION {name} DISABLE"))?;
+    let runs = format!(
+        "SELECT EXISTS (SELECT FROM pg_stat_subscription WHERE subname = '{name}' AND pid IS NOT NULL)"
+    );
+    while target.is_true(&runs)? {
+        target.context.progress(|| "waiting for a transaction to be applied".to_owned())?;
+        std::thread::sleep(POLL_EVERY);
+    }
+    Ok(())
+}
+
+/// Drops it without asking the source.
+pub(super) fn remove(target: &mut Session<'_>, name: &str) -> anyhow::Result<()> {
+    target.run(&format!("ALTER SUBSCRIPTION {name} DISABLE"))?;
+    target.run(&format!("ALTER SUBSCRIPTION {name} SET (slot_name = NONE)"))?;
+    target.run(&format!("DROP SUBSCRIPTION {name}"))
+}
+
+/// Empties these tables, and has the subscription copy them again once it is enabled. SQL has no statement that does both at once.
+pub(super) fn copy_again(
+    target: &mut Session<'_>,
+    name: &str,
+    tables: &[&str],
+) -> anyhow::Result<()> {
+    disable(target, name)?;
+    let deletions: String =
+        tables.iter().map(|table| format!("DELETE FROM ONLY {table};")).collect();
+    let statements = format!(
+        "{deletions} UPDATE pg_subscription_rel SET srsubstate = 'i', srsublsn = NULL WHERE srrelid = ANY ({}::regclass[])",
+        array(tables)
+    );
+    target.run_showing(&statements, "emptying the tables that differ")
+}
+
+/// How far the first copy of a database's tables is.
+#[derive(Default)]
+pub(super) struct Copied {
+    pub tables: u64,
+    pub finished: u64,
+    pub bytes: u64,
+}
+
+pub(super) fn copied(target: &mut Session<'_>) -> anyhow::Result<Copied> {
+    let [tables, finished, bytes] = target.row(
+        "SELECT count(*), count(*) FILTER (WHERE srsubstate = 'r'), pg_database_size(current_database()) FROM pg_subscription_rel",
+    )?;
+    Ok(Copied { tables: tables.parse()?, finished: finished.parse()?, bytes: bytes.parse()? })
+}
+
+/// How often the workers have failed.
+pub(super) fn failures(target: &mut Session<'_>) -> anyhow::Result<u64> {
+    Ok(target.value("SELECT coalesce(sum(apply_error_count + sync_error_count), 0) FROM pg_stat_subscription_stats")?.parse()?)
+}
+
+/// The end of the last transaction that each database has received, which moves only with a published change.
+pub(super) fn positions(target: &mut Session<'_>) -> anyhow::Result<Vec<[String; 2]>> {
+    target.rows(
+        "SELECT datname, remote_lsn FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
+         LEFT JOIN pg_replication_origin_status ON external_id = 'pg_' || s.oid ORDER BY 1",
+    )
+}
+
+/// The server's last error, to be shown.
+pub(super) fn last_error(target: &Target<'_>) -> String {
+    let log = system::logs::log_tail(&target.dir.join("postgres.log"));
+    let lines = excerpt::last_lines(&log, LOG_LINES);
+    let errors: Vec<&str> = lines.lines().filter(|line| line.contains("ERROR:")).collect();
+    errors
+        .last()
+        .and_then(|line| excerpt::cause(line))
+        .unwrap_or("its log does not say why")
+        .to_owned()
+}

@@ -1,0 +1,131 @@
+//! What the source has: its databases, and their tables.
+
+use super::providers;
+use super::session::{Endpoint, Session};
+
+/// A database that is imported.
+pub(super) struct Database {
+    pub oid: String,
+    pub name: String,
+    pub may_connect: bool,
+}
+
+/// A table with rows of its own: no partitioned table, and none of an extension.
+pub(super) struct Table {
+    /// For messages.
+    pub name: String,
+    /// For SQL, as are the columns.
+    pub quoted: String,
+    pub columns: String,
+    pub bytes: u64,
+    pub is_logged: bool,
+    pub identity: Identity,
+}
+
+/// How an update or a deletion finds its row in the copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Identity {
+    Index,
+    WholeRow,
+    /// It cannot, so only insertions and truncations may be published.
+    None,
+}
+
+/// The condition that the schema `n` is the user's.
+pub(super) fn is_users_schema() -> String {
+    format!(
+        "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND NOT {}",
+        providers::is_schema("n.nspname")
+    )
+}
+
+/// The end of a query for the user's relations `c` of these kinds, in their schemas `n`. More conditions may follow.
+pub(super) fn relations(kinds: &str) -> String {
+    format!(
+        "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+         WHERE strpos('{kinds}', c.relkind::text) > 0 AND {} AND NOT EXISTS (
+             SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))",
+        is_users_schema()
+    )
+}
+
+/// The name of the relation `c`, for messages.
+pub(super) const NAME: &str = "n.nspname || '.' || c.relname";
+
+/// The condition that the database `d` is imported.
+pub(super) fn is_imported_database() -> String {
+    format!(
+        "d.datallowconn AND d.datconnlimit <> -2 AND d.datname <> 'template0' AND NOT {}",
+        providers::is_database("d.datname")
+    )
+}
+
+pub(super) fn databases(source: &mut Session<'_>) -> anyhow::Result<Vec<Database>> {
+    let query = format!(
+        "SELECT oid, datname, has_database_privilege(oid, 'CONNECT') FROM pg_database d WHERE {} ORDER BY 2",
+        is_imported_database()
+    );
+    let database = |[oid, name, may]: [String; 3]| Database { oid, name, may_connect: may == "t" };
+    Ok(source.rows(&query)?.into_iter().map(database).collect())
+}
+
+/// The tables of a database, the largest first. It takes no lock on any.
+pub(super) fn tables(session: &mut Session<'_>) -> anyhow::Result<Vec<Table>> {
+    // PostgreSQL 18 refuses updates while the replica identity has a generated column that is not published, and older
+    // versions do not send that column.
+    let query = format!(
+        "SELECT {NAME}, c.oid::regclass,
+            (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+             WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
+            8192 * (c.relpages::bigint + coalesce((SELECT relpages FROM pg_class WHERE oid = c.reltoastrelid), 0)) AS bytes,
+            c.relpersistence = 'p',
+            CASE WHEN c.relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
+                    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped)
+                THEN 'none'
+            WHEN EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
+                    AND CASE c.relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
+                    AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> ''))
+                THEN 'index'
+            WHEN c.relreplident = 'f' THEN 'row' END
+        {} ORDER BY bytes DESC, 1",
+        relations("r")
+    );
+    let table = |[name, quoted, columns, bytes, is_logged, identity]: [String; 6]| {
+        let identity = match identity.as_str() {
+            "index" => Identity::Index,
+            "row" => Identity::WholeRow,
+            _ => Identity::None,
+        };
+        Ok(Table {
+            name,
+            quoted,
+            columns,
+            bytes: bytes.parse()?,
+            is_logged: is_logged == "t",
+            identity,
+        })
+    };
+    session.rows(&query)?.into_iter().map(table).collect()
+}
+
+/// [`tables`], where one whose rows cannot be compared for equality has no identity. The role must be able to read them.
+pub(super) fn tables_with_usable_identities(
+    session: &mut Session<'_>,
+) -> anyhow::Result<Vec<Table>> {
+    let mut tables = tables(session)?;
+    for table in tables.iter_mut().filter(|table| table.identity == Identity::WholeRow) {
+        // Types such as `json` and `point` have no equality, and the server refuses this for them.
+        let probe =
+            format!("SELECT DISTINCT row(t.*) IS NULL, t.* FROM ONLY {} t LIMIT 0", table.quoted);
+        if session.run(&probe).is_err() {
+            session.run("SELECT")?;
+            table.identity = Identity::None;
+        }
+    }
+    Ok(tables)
+}
+
+/// The source's system identifier. It fails unless the role may replicate.
+pub(super) fn system_id(source: &Endpoint<'_>) -> anyhow::Result<String> {
+    source.open(&[("replication", "database")])?.value("IDENTIFY_SYSTEM")
+}
