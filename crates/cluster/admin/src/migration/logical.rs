@@ -75,6 +75,11 @@ impl<'a> Import<'a> {
         }
         let resumed =
             loading.resume(self)?.inspect(|_| loading.progress.say("resuming the import"));
+        if resumed.is_none() && step == Step::CutOver {
+            loading
+                .progress
+                .say(&format!("volume {name} has no unfinished import; doing a whole one"));
+        }
         let copy = resumed.map_or_else(|| self.begin(replaced.as_ref()), Ok)?;
         if step == Step::CutOver {
             return self
@@ -154,11 +159,10 @@ impl<'a> Import<'a> {
     fn cut_over(&self, copy: Copy<'_>, replaced: Option<VolumeInfo>) -> anyhow::Result<Imported> {
         let Loading { context, progress, .. } = self.loading;
         let mut cutover = Cutover::begin(&self.source, &copy.dir)?;
-        let has_tables = self.comparison != Comparison::Never;
-        if has_tables {
-            progress.say("the source has stopped writing; comparing the copy with it");
-        }
-        let compared = cutover.compare(has_tables)?;
+        progress.say("the source has stopped writing; comparing the copy with it");
+        cutover.compare_large_objects()?;
+        let compared =
+            (self.comparison != Comparison::Never).then(|| cutover.compare_tables()).transpose()?;
         let version = self.version_of(&copy.volume)?;
         for left in self.volumes()?.iter().filter(|volume| volume.id != copy.volume.id) {
             context.discard(left.id)?;
@@ -166,7 +170,7 @@ impl<'a> Import<'a> {
         let hooks = (&self.engine(version), BACKUP_HOOKS.restored_page);
         let finishing =
             clone(context, &copy.volume, Some(NameSuffix::Verifying), hooks, progress)?.volume;
-        let mut finish = |replaced| {
+        let finish = || {
             let instance = self.start_instance(
                 &finishing,
                 &scratch_options(context)?,
@@ -174,16 +178,12 @@ impl<'a> Import<'a> {
             )?;
             let roles_without_password = cutover.finish(instance.server().dir)?;
             drop(instance);
-            let found = Checksums {
-                compared: has_tables.then_some(compared),
-                position: cutover.position,
-                roles_without_password,
-            };
+            let found = Checksums { compared, position: cutover.position, roles_without_password };
             self.loading.publish((&finishing, replaced), (hooks.1, Proof::Checksums(found)), || {
                 cutover.check_unchanged()
             })
         };
-        let imported = finish(replaced);
+        let imported = finish();
         context.uninterrupted(|| {
             context.discard_or_warn(finishing.id);
             let imported = imported?;

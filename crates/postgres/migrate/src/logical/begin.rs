@@ -163,6 +163,7 @@ impl LogicalImport<'_> {
             internal_roles: roles.internal,
             settings,
             has_views: false,
+            repaired: Vec::new(),
         };
         for survey::Database { oid, name, .. } in survey::databases(&mut source)? {
             databases::create(&mut source, &mut state.session, &name)?;
@@ -170,7 +171,8 @@ impl LogicalImport<'_> {
             state.save_fingerprint(Some(&name), &fingerprint::of_database(&mut session)?)?;
             let archive = Archive::take(tools, &name)?;
             archive.restore_tables()?;
-            let release = holds::apply(&mut tools.target.connect(&name)?)?;
+            let search_path = self.source.open(&[("dbname", &name)])?.value("SHOW search_path")?;
+            let release = holds::apply(&mut tools.target.connect(&name)?, &search_path)?;
             if is_whole {
                 archive.restore_indexes(self.options.jobs)?;
             }
@@ -178,7 +180,7 @@ impl LogicalImport<'_> {
             tables.retain(|table| table.is_logged);
             record.databases.push(Database {
                 subscription: (!tables.is_empty()).then(|| format!("{}_{oid}", self.prefix)),
-                bytes: tables.iter().map(|table| table.bytes).sum(),
+                bytes: session.value("SELECT pg_database_size(current_database())")?.parse()?,
                 name: name.clone(),
                 release,
                 ..Database::default()

@@ -169,7 +169,7 @@ impl Findings {
         let keyless: Vec<String> = keyless.map(|table| table.name.clone()).collect();
         let text = format!(
             "these tables in database {name} have no usable replica identity, so their updates and deletions cannot be \
-             published; give each a primary key, or REPLICA IDENTITY FULL if all its columns can be compared"
+             published; give each a primary key that is not deferrable, or REPLICA IDENTITY FULL if all its columns can be compared"
         );
         self.ignorable.extend(naming(&text, &keyless).map(|text| (Check::Identities, text)));
         if !logged.is_empty()

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use types::Lsn;
 
 use super::session::{Session, Target, array, identifier};
@@ -25,10 +25,12 @@ const COPY_POLL_EVERY: Duration = Duration::from_millis(200);
 const FAILURES_MAX: u64 = 5;
 
 /// What the comparison has covered.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Compared {
     pub tables: usize,
     pub rows: u64,
+    /// What earlier cutovers have found different.
+    pub repaired: Vec<String>,
 }
 
 /// What only a write on the source changes.
@@ -193,31 +195,11 @@ impl<'a> Cutover<'a> {
         self.check_schema(false)
     }
 
-    /// Compares the large objects, and with `has_tables` every table. What differs is named, and is then copied again.
-    pub fn compare(&mut self, has_tables: bool) -> anyhow::Result<Compared> {
-        let (import, mut compared, mut problems) = (self.import, Compared::default(), Vec::new());
-        let mut repeated: Vec<(usize, Vec<String>)> = Vec::new();
-        for (index, database) in self.record.databases.iter_mut().enumerate() {
+    /// Compares the large objects. Any that differ are named, and the database's are then copied again.
+    pub fn compare_large_objects(&mut self) -> anyhow::Result<()> {
+        let (import, mut problems) = (self.import, Vec::new());
+        for database in &mut self.record.databases {
             let (name, servers) = (&database.name, [&import.source, &self.target.endpoint]);
-            if has_tables {
-                let mut tables = survey::tables(&mut import.source.connect(name)?)?;
-                tables.retain(|table: &Table| table.is_logged);
-                let found = compare::tables(servers, name, &tables, import.options.jobs)?;
-                compared = Compared {
-                    tables: compared.tables + tables.len(),
-                    rows: compared.rows + found.rows,
-                };
-                let describe = |(table, how): &(&Table, String)| {
-                    format!("table {} ({how}) in database {name}", table.name)
-                };
-                problems.extend(found.differing.iter().map(describe));
-                if !found.differing.is_empty() {
-                    repeated.push((
-                        index,
-                        found.differing.iter().map(|(table, _)| table.quoted.clone()).collect(),
-                    ));
-                }
-            }
             let objects = large_objects::differing(servers, name, import.options.jobs)?;
             problems
                 .extend(objects.iter().map(|id| format!("large object {id} in database {name}")));
@@ -226,23 +208,59 @@ impl<'a> Cutover<'a> {
             }
         }
         if problems.is_empty() {
+            return Ok(());
+        }
+        Err(self.refuse(problems)?)
+    }
+
+    /// Compares every table. Any that differ are named, and are then copied again.
+    pub fn compare_tables(&mut self) -> anyhow::Result<Compared> {
+        let (import, mut problems) = (self.import, Vec::new());
+        let mut compared =
+            Compared { repaired: self.record.repaired.clone(), ..Compared::default() };
+        let mut repeated: Vec<(usize, Vec<String>)> = Vec::new();
+        for (index, database) in self.record.databases.iter_mut().enumerate() {
+            let (name, servers) = (&database.name, [&import.source, &self.target.endpoint]);
+            let mut tables = survey::tables(&mut import.source.connect(name)?)?;
+            tables.retain(|table| table.is_logged);
+            let found = compare::tables(servers, name, &tables, import.options.jobs)?;
+            compared.tables += tables.len();
+            compared.rows += found.rows;
+            let describe = |(table, how): &(&Table, String)| {
+                format!("table {} ({how}) in database {name}", table.name)
+            };
+            problems.extend(found.differing.iter().map(describe));
+            if !found.differing.is_empty() {
+                database.is_prepared = false;
+                repeated.push((
+                    index,
+                    found.differing.iter().map(|(table, _)| table.quoted.clone()).collect(),
+                ));
+            }
+        }
+        if problems.is_empty() {
             return Ok(compared);
         }
-        // A write would explain it, and needs no new copy.
-        self.check_unchanged()?;
-        repeated.iter().for_each(|(index, _)| self.record.databases[*index].is_prepared = false);
-        self.state.save(&self.record)?;
+        let refusal = self.refuse(problems)?;
         for (index, tables) in &repeated {
             let state::Database { name, subscription, .. } = &self.record.databases[*index];
-            let tables: Vec<&str> = tables.iter().map(String::as_str).collect();
-            subscription.iter().try_for_each(|subscription| {
-                subscription::copy_again(&mut self.target.connect(name)?, subscription, &tables)
-            })?;
+            if let Some(subscription) = subscription {
+                subscription::copy_again(&mut self.target.connect(name)?, subscription, tables)?;
+            }
         }
-        bail!(
-            "the copy differs from the source in {}. The import copies these again; run --cutover once more",
-            listed(&problems)
-        )
+        Err(refusal)
+    }
+
+    /// Saves the record with what is to be copied again, and returns the error that says so.
+    fn refuse(&mut self, differing: Vec<String>) -> anyhow::Result<anyhow::Error> {
+        // A write would explain the difference, and needs no new copy.
+        self.check_unchanged()?;
+        let names = listed(&differing);
+        self.record.repaired.extend(differing);
+        self.state.save(&self.record)?;
+        Ok(anyhow!(
+            "the copy differs from the source in {names}. The import copies these again; run --cutover once more"
+        ))
     }
 
     /// Makes the clone of the copy that runs in `dir` an ordinary database. Returns the roles without a password.

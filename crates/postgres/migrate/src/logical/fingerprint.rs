@@ -73,17 +73,30 @@ const OTHERS: [(&str, &str, &str, &str); 13] = [
     ("pg_type", "enumtypid", "pg_enum x", "oid"),
 ];
 
+/// Catalogs with grants: the column that has them, and the grants that a null there stands for.
+const GRANTS: [(&str, &str, &str); 4] = [
+    (
+        "pg_class",
+        "relacl",
+        "acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::\"char\", relowner)",
+    ),
+    ("pg_namespace", "nspacl", "acldefault('n', nspowner)"),
+    ("pg_proc", "proacl", "acldefault('f', proowner)"),
+    ("pg_type", "typacl", "acldefault('T', typowner)"),
+];
+/// Begins the name of an object's grants, which are hashed apart from it.
+const GRANTS_ON: &str = "grants on ";
+
 fn hash(text: &str) -> String {
     format!("hashtextextended(({text})::text COLLATE \"C\", 0)")
 }
 
 /// The objects of this session's database.
 pub(super) fn of_database(session: &mut Session<'_>) -> anyhow::Result<Fingerprint> {
+    let of_grants = GRANTS.map(|(_, column, _)| column).join(",");
     let part = |catalog: &str, id: &str, rows: &str, left_out: &str| {
-        format!(
-            "SELECT '{catalog}'::regclass::oid, {id}, {} FROM {rows}",
-            hash(&format!("to_jsonb(x) - '{{{left_out}}}'::text[]"))
-        )
+        let row = format!("to_jsonb(x) - '{{{left_out}}}'::text[] - '{{{of_grants}}}'::text[]");
+        format!("SELECT '{catalog}'::regclass::oid, {id}, '', {} FROM {rows}", hash(&row))
     };
     let mut parts: Vec<String> = OTHERS
         .iter()
@@ -95,12 +108,22 @@ pub(super) fn of_database(session: &mut Session<'_>) -> anyhow::Result<Fingerpri
             .map(|catalog| part(catalog, "oid", &format!("{catalog} x WHERE oid >= 16384"), "oid")),
     );
     parts.push(format!(
-        "SELECT classoid, objoid, {} FROM pg_description WHERE objoid >= 16384 AND classoid <> 'pg_largeobject'::regclass",
+        "SELECT classoid, objoid, '', {} FROM pg_description WHERE objoid >= 16384 AND classoid <> 'pg_largeobject'::regclass",
         hash("objsubid || description")
     ));
+    // Only those that differ from the default, so that a grant and its revocation leave no trace.
+    parts.extend(GRANTS.map(|(catalog, column, default)| {
+        let sorted = |grants: &str| format!("ARRAY(SELECT unnest({grants})::text ORDER BY 1)");
+        format!(
+            "SELECT tableoid, oid, '{GRANTS_ON}', {} FROM {catalog} WHERE {column} IS NOT NULL AND {} <> {}",
+            hash(&sorted(column)),
+            sorted(column),
+            sorted(default)
+        )
+    }));
     let query = format!(
-        "SELECT o.type || ' ' || o.identity, sum(hash) FROM (
-             SELECT catalog, id, sum(hash) AS hash FROM ({}) AS part (catalog, id, hash) GROUP BY 1, 2) AS object,
+        "SELECT label || o.type || ' ' || o.identity, sum(hash) FROM (
+             SELECT catalog, id, label, sum(hash) AS hash FROM ({}) AS part (catalog, id, label, hash) GROUP BY 1, 2, 3) AS object,
              pg_identify_object(catalog, id, 0) AS o
          WHERE o.identity !~ '\\m(pg_(toast_)?temp(_[0-9]+)?\\M|sixfold_import_[0-9a-f]{{8}})'
              AND NOT {} GROUP BY 1",
@@ -146,6 +169,9 @@ pub(super) fn of_server(session: &mut Session<'_>) -> anyhow::Result<Fingerprint
 pub(super) fn changes(before: &Fingerprint, now: &Fingerprint) -> Vec<String> {
     let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
     let change = |name: &String| match (before.get(name), now.get(name)) {
+        (before, now) if before != now && name.starts_with(GRANTS_ON) => {
+            Some(format!("{name} (changed)"))
+        }
         (None, _) => Some(format!("{name} (created)")),
         (_, None) => Some(format!("{name} (dropped)")),
         (before, now) => (before != now).then(|| format!("{name} (changed)")),

@@ -124,14 +124,8 @@ impl LogicalImport<'_> {
                 continue;
             }
             let mut session = target.connect(&database.name)?;
-            let copied = subscription::copied(&mut session)?;
-            if copied.finished < copied.tables {
+            if all.add_unfinished(&mut session)? {
                 total += database.bytes;
-                all = Copied {
-                    tables: all.tables + copied.tables,
-                    finished: all.finished + copied.finished,
-                    bytes: all.bytes + copied.bytes,
-                };
             } else if !database.is_prepared {
                 self.complete(target, state, record, index)?;
             }
@@ -139,11 +133,17 @@ impl LogicalImport<'_> {
                 subscription::enable(&mut session, &name)?;
             }
         }
-        let (finished, tables, stored, total) =
-            (all.finished, all.tables, size::format(all.bytes), size::format(total));
-        Ok((finished < tables).then(|| {
-            format!("copied {finished} of {tables} tables; {stored} are stored, of about {total}")
-        }))
+        let Copied { tables, finished, bytes, running } = all;
+        let (stored, total) = (size::format(bytes), size::format(total));
+        let line = format!(
+            "copied {finished} of {tables} tables, and stored {stored} (the source has {total})"
+        );
+        let running = if running.is_empty() {
+            String::new()
+        } else {
+            format!("; copying {}", running.join(", "))
+        };
+        Ok((finished < tables).then(|| line + &running))
     }
 
     /// Builds a database's indexes, copies its large objects and analyzes it, as far as that is not done.

@@ -1,6 +1,6 @@
 //! Turns off what would act on the copy's rows a second time, or keep them out, while it follows (rule M33).
 
-use super::session::Session;
+use super::session::{Session, literal};
 
 /// Pairs of a statement and the one that undoes it. Ordinary triggers do not fire for a subscription. Event triggers come
 /// first, and are undone last, so that none fires for the others.
@@ -19,9 +19,29 @@ const HOLDS: &str = "
     FROM pg_class WHERE relforcerowsecurity AND relkind = 'r'
     ORDER BY 3";
 
-/// Applies them in this session's database, and returns the statements that undo them.
-pub(super) fn apply(target: &mut Session<'_>) -> anyhow::Result<String> {
-    let holds = target.rows::<2>(HOLDS)?;
+/// Functions that constraints, indexes and generated columns call. A subscription and `pg_restore` have an empty
+/// `search_path`, with which these may not find what they call in turn.
+const UNPINNED_FUNCTIONS: &str = "
+    SELECT p.oid::regprocedure FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+    WHERE p.oid >= 16384 AND prokind = 'f' AND lanname NOT IN ('c', 'internal')
+        AND (provolatile = 'i' OR p.oid IN (SELECT refobjid FROM pg_depend
+            WHERE (classid, refclassid) = ('pg_constraint'::regclass, 'pg_proc'::regclass)))
+        AND NOT EXISTS (SELECT FROM unnest(proconfig) AS setting WHERE setting LIKE 'search_path=%')";
+
+/// Applies them in this session's database, and returns the statements that undo them. `search_path` is that of the
+/// source's sessions.
+pub(super) fn apply(target: &mut Session<'_>, search_path: &str) -> anyhow::Result<String> {
+    let mut holds = target.rows::<2>(HOLDS)?;
+    let functions = target.column(UNPINNED_FUNCTIONS)?;
+    holds.push([
+        format!("SELECT set_config('search_path', {}, true);", literal(search_path)),
+        String::new(),
+    ]);
+    let pin = |function: &String| {
+        ["SET search_path FROM CURRENT", "RESET search_path"]
+            .map(|action| format!("ALTER FUNCTION {function} {action};"))
+    };
+    holds.extend(functions.iter().map(pin));
     target.run(&holds.iter().map(|[hold, _]| hold.as_str()).collect::<String>())?;
     Ok(holds.iter().rev().map(|[_, undo]| undo.as_str()).collect())
 }

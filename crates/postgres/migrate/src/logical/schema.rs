@@ -26,6 +26,9 @@ const AFTER_ROWS: &str = "
     SELECT tableoid, oid, concat_ws(' ', conrelid::regclass, contypid::regtype, conname) FROM pg_constraint
     WHERE oid >= 16384 AND (contype IN ('u', 'x', 'f') OR NOT convalidated)
         AND NOT (contype = 'u' AND conindid IN (SELECT indexrelid FROM pg_index WHERE indisreplident))";
+/// The owners of objects that only a superuser can be given. A managed service lets others create them.
+const SUPERUSERS_OBJECTS: &str = "SELECT pg_get_userbyid(evtowner) FROM pg_event_trigger
+    UNION SELECT pg_get_userbyid(fdwowner) FROM pg_foreign_data_wrapper";
 const OWN_PUBLICATIONS: &str =
     "SELECT tableoid, oid FROM pg_publication WHERE pubname ~ '^sixfold_import_'";
 
@@ -139,7 +142,23 @@ impl<'a> Archive<'a> {
     /// Everything that must exist before rows arrive. It cannot be repeated.
     pub fn restore_tables(&self) -> anyhow::Result<()> {
         let later = self.later();
-        self.restore(|entry| !later.contains(&entry.number), 1, "creating the schema")
+        let owners = self.tools.source.connect(self.database)?.column(SUPERUSERS_OBJECTS)?;
+        let mut target = self.tools.target.connect(self.database)?;
+        let raised = target.column(&format!(
+            "SELECT oid::regrole FROM pg_roles WHERE NOT rolsuper AND rolname = ANY ({})",
+            array(owners)
+        ))?;
+        let mut alter = |attribute: &str| {
+            target.run(
+                &raised
+                    .iter()
+                    .map(|role| format!("ALTER ROLE {role} {attribute};"))
+                    .collect::<String>(),
+            )
+        };
+        alter("SUPERUSER")?;
+        self.restore(|entry| !later.contains(&entry.number), 1, "creating the schema")?;
+        alter("NOSUPERUSER")
     }
 
     /// The rest, as far as an earlier attempt has not got. What only depends on it, such as a comment, can be repeated.

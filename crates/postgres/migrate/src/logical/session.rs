@@ -48,12 +48,19 @@ pub(super) fn array(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String 
     format!("ARRAY[{}]::text[]", items.join(", "))
 }
 
-/// A libpq connection string.
+/// A libpq connection URL. It is ASCII, so it means the same in a database of any encoding.
 pub(super) fn connection_string<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let pair = |(name, value): (&str, &str)| {
-        format!("{name}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"./-_".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
-    pairs.into_iter().map(pair).collect::<Vec<_>>().join(" ")
+    let pair = |(name, value): (&str, &str)| {
+        format!("{name}={}", value.bytes().map(encode).collect::<String>())
+    };
+    format!("postgresql://?{}", pairs.into_iter().map(pair).collect::<Vec<_>>().join("&"))
 }
 
 /// A server, and the role that logs in to it.
@@ -235,8 +242,8 @@ mod tests {
         assert_eq!(identifier(r#"a"; drop"#), r#""a""; drop""#);
         assert_eq!(array([r"it's \"]), r"ARRAY[E'it''s \\']::text[]");
         assert_eq!(
-            connection_string([("dbname", r"a' host=\"), ("port", "")]),
-            r"dbname='a\' host=\\' port=''"
+            connection_string([("dbname", "é'&host=x"), ("port", "1")]),
+            "postgresql://?dbname=%C3%A9%27%26host%3Dx&port=1"
         );
     }
 }

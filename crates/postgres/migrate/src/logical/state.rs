@@ -23,6 +23,8 @@ pub(super) struct Record {
     pub settings: String,
     /// The materialized views have been refreshed once.
     pub has_views: bool,
+    /// What a cutover has found different, and had copied again.
+    pub repaired: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ pub(super) struct Database {
     pub name: String,
     /// Also the name of its slot. A database without tables has none.
     pub subscription: Option<String>,
-    /// About the size of its tables on the source.
+    /// Its size on the source.
     pub bytes: u64,
     /// Statements that undo its holds.
     pub release: String,

@@ -64,7 +64,7 @@ pub(super) fn remove(target: &mut Session<'_>, name: &str) -> anyhow::Result<()>
 pub(super) fn copy_again(
     target: &mut Session<'_>,
     name: &str,
-    tables: &[&str],
+    tables: &[String],
 ) -> anyhow::Result<()> {
     disable(target, name)?;
     let deletions: String =
@@ -82,13 +82,28 @@ pub(super) struct Copied {
     pub tables: u64,
     pub finished: u64,
     pub bytes: u64,
+    /// The tables that are being copied.
+    pub running: Vec<String>,
 }
 
-pub(super) fn copied(target: &mut Session<'_>) -> anyhow::Result<Copied> {
-    let [tables, finished, bytes] = target.row(
-        "SELECT count(*), count(*) FILTER (WHERE srsubstate = 'r'), pg_database_size(current_database()) FROM pg_subscription_rel",
-    )?;
-    Ok(Copied { tables: tables.parse()?, finished: finished.parse()?, bytes: bytes.parse()? })
+impl Copied {
+    /// Adds that of the session's database, unless it is finished. Returns whether it was added.
+    pub fn add_unfinished(&mut self, target: &mut Session<'_>) -> anyhow::Result<bool> {
+        let [tables, finished, bytes] = target.row(
+            "SELECT count(*), count(*) FILTER (WHERE srsubstate = 'r'), pg_database_size(current_database()) FROM pg_subscription_rel",
+        )?;
+        if finished == tables {
+            return Ok(false);
+        }
+        self.tables += tables.parse::<u64>()?;
+        self.finished += finished.parse::<u64>()?;
+        self.bytes += bytes.parse::<u64>()?;
+        self.running.extend(target.column(
+            "SELECT concat_ws('.', current_database(), nspname, relname) FROM pg_subscription_rel
+             JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE srsubstate IN ('d', 'f') ORDER BY 1",
+        )?);
+        Ok(true)
+    }
 }
 
 /// How often the workers have failed.
@@ -104,14 +119,12 @@ pub(super) fn positions(target: &mut Session<'_>) -> anyhow::Result<Vec<[String;
     )
 }
 
-/// The server's last error, to be shown.
+/// The server's last error, to be shown, and what to do about it.
 pub(super) fn last_error(target: &Target<'_>) -> String {
     let log = system::logs::log_tail(&target.dir.join("postgres.log"));
     let lines = excerpt::last_lines(&log, LOG_LINES);
     let errors: Vec<&str> = lines.lines().filter(|line| line.contains("ERROR:")).collect();
-    errors
-        .last()
-        .and_then(|line| excerpt::cause(line))
-        .unwrap_or("its log does not say why")
-        .to_owned()
+    let cause =
+        errors.last().and_then(|line| excerpt::cause(line)).unwrap_or("its log does not say why");
+    format!("{cause} (if this does not pass, remove the import with --cancel and begin again)")
 }

@@ -17,7 +17,6 @@ pub(super) struct Table {
     /// For SQL, as are the columns.
     pub quoted: String,
     pub columns: String,
-    pub bytes: u64,
     pub is_logged: bool,
     pub identity: Identity,
 }
@@ -77,7 +76,6 @@ pub(super) fn tables(session: &mut Session<'_>) -> anyhow::Result<Vec<Table>> {
         "SELECT {NAME}, c.oid::regclass,
             (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
              WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
-            8192 * (c.relpages::bigint + coalesce((SELECT relpages FROM pg_class WHERE oid = c.reltoastrelid), 0)) AS bytes,
             c.relpersistence = 'p',
             CASE WHEN c.relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
                     AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped)
@@ -87,25 +85,18 @@ pub(super) fn tables(session: &mut Session<'_>) -> anyhow::Result<Vec<Table>> {
                     AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> ''))
                 THEN 'index'
             WHEN c.relreplident = 'f' THEN 'row' END
-        {} ORDER BY bytes DESC, 1",
+        {} ORDER BY c.relpages DESC, 1",
         relations("r")
     );
-    let table = |[name, quoted, columns, bytes, is_logged, identity]: [String; 6]| {
+    let table = |[name, quoted, columns, is_logged, identity]: [String; 5]| {
         let identity = match identity.as_str() {
             "index" => Identity::Index,
             "row" => Identity::WholeRow,
             _ => Identity::None,
         };
-        Ok(Table {
-            name,
-            quoted,
-            columns,
-            bytes: bytes.parse()?,
-            is_logged: is_logged == "t",
-            identity,
-        })
+        Table { name, quoted, columns, is_logged: is_logged == "t", identity }
     };
-    session.rows(&query)?.into_iter().map(table).collect()
+    Ok(session.rows(&query)?.into_iter().map(table).collect())
 }
 
 /// [`tables`], where one whose rows cannot be compared for equality has no identity. The role must be able to read them.

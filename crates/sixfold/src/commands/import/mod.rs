@@ -82,7 +82,7 @@ fn describe(proof: &Proof) -> (Value, String) {
                 "All tables ({tables}, with {rows} rows) have the source's row counts and checksums at its LSN {position}.\n"
             );
             let value = json!({
-                "kind": "writes_stopped", "tables": tables, "tables_with_writes_stopped": tables, "repaired": [],
+                "kind": "writes_stopped", "tables": tables, "tables_with_writes_stopped": tables, "repaired": found.repaired,
                 "rows": rows, "source_lsn": position.to_string(),
             });
             return (value, text);

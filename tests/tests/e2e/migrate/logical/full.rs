@@ -60,7 +60,7 @@ fn the_check_names_everything_at_once_and_changes_nothing() -> Result<()> {
          set role app; create table keyless (n int); create unlogged table fleeting (n int);
          create table hidden (n int primary key); alter table hidden enable row level security, force row level security",
     )?;
-    source.run("le dger", "set role app; create table documents (body json); alter table documents replica identity full")?;
+    source.run("bénch mark", "set role app; create table documents (body json); alter table documents replica identity full")?;
     for more in [&["--logical", "--check"][..], &["--logical"]] {
         let output = import(&cluster, &source, more)?;
         let said = said(&output);
@@ -112,6 +112,11 @@ fn ddl_a_changed_large_object_and_a_missed_update_each_block_the_cutover_by_name
             "alter table t alter v drop default",
         ),
         ("create index later on t (v)", "index public.later (created)", "drop index later"),
+        (
+            "grant select on t to analyst",
+            "grants on table public.t",
+            "revoke select on t from analyst",
+        ),
         ("grant rds_superuser to app", "role app (changed)", "revoke rds_superuser from app"),
     ] {
         source.run("shop", ddl)?;
@@ -129,13 +134,9 @@ fn ddl_a_changed_large_object_and_a_missed_update_each_block_the_cutover_by_name
         "shop",
         "alter database shop set default_transaction_read_only = on; alter role app nologin",
     )?;
+    assert_refused(cutover()?, "large object 77 in database shop, large object 78");
     let refusal = said(&cutover()?);
-    assert!(
-        ["table public.log (other values)", "large object 77", "large object 78"]
-            .iter()
-            .all(|name| refusal.contains(name)),
-        "{refusal}"
-    );
+    assert!(refusal.contains("table public.log (other values)"), "{refusal}");
     assert!(!refusal.contains("public.t "), "{refusal}");
     let port = tests::cluster::free_port_pair()?;
     let output = import(&cluster, &source, &["--cutover", "--port", &port.to_string()])?;
@@ -194,5 +195,5 @@ fn kills_at_every_stage_lose_nothing() -> Result<()> {
         &mut connect(source.port, "shop")?,
         "select current_setting('server_version_num')::int / 10000",
     )?;
-    ensure_equal_dumps(major.try_into()?, [source.port, cluster.port()], &["shop", "le dger"])
+    ensure_equal_dumps(major.try_into()?, [source.port, cluster.port()], &["shop", "bénch mark"])
 }

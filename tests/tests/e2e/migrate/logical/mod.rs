@@ -60,16 +60,16 @@ fn import_varied(source: &Source, major: u32) -> Result<Cluster> {
     assert_eq!(source.leftovers()?, 0);
 
     promises.verify(&mut cluster.connect_when_ready()?)?;
-    ensure_equal_dumps(major, [source.port, cluster.port()], &["shop", "le dger", LEDGER])?;
+    ensure_equal_dumps(major, [source.port, cluster.port()], &["shop", "bénch mark", LEDGER])?;
     let facts = "select concat_ws(' ', current_setting('server_version_num')::int / 10000,
         (select string_agg(datname, ',' order by datname) from pg_database where not datistemplate),
         (select string_agg(rolname, ',' order by rolname) from pg_roles where rolname !~ '^pg_'),
         (select rolconfig from pg_roles where rolname = 'analyst'),
-        (select rolpassword ~ '^SCRAM' from pg_authid where rolname = 'master'), pg_has_role('master', 'app', 'usage'),
+        (select rolpassword ~ '^SCRAM' and not rolsuper from pg_authid where rolname = 'master'), pg_has_role('master', 'app', 'usage'),
         (select people from doubled), (select count(*) > 0 from pg_stats where tablename = 'events'),
         (select count(*) > 0 from pg_stat_statements), (select count(*) from pg_subscription),
         current_setting('max_sync_workers_per_subscription'))";
-    let expected = r#"le dger,postgres,shop analyst,app,master,postgres,rds_replication,rds_superuser {"search_path=\"odd \"\"name\", public"} t t 998 t t 0 2"#;
+    let expected = r#"bénch mark,postgres,shop analyst,app,master,postgres,rds_replication,rds_superuser {"search_path=\"odd \"\"name\", public"} t t 998 t t 0 2"#;
     assert_eq!(
         value::<String>(&mut connect(cluster.port(), "shop")?, facts)?,
         format!("{major} {expected}")

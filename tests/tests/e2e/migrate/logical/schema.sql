@@ -45,6 +45,13 @@ insert into secrets values (1, 'app'), (2, 'analyst');
 alter table secrets enable row level security;
 create policy own on secrets using (owner = current_user);
 
+-- It finds the other only with the usual search_path.
+create function is_small(int) returns bool language sql immutable as 'select $1 < 10';
+create function fits(int) returns bool language plpgsql immutable as 'begin return is_small($1); end';
+create table checked (n int primary key check (fits(n)));
+create index on checked (fits(n));
+insert into checked values (1);
+
 create view moods as select p.id, p.name, count(*) from people p join events e on e.person = p.id group by p.id;
 create materialized view totals as select count(*) people from moods;
 create materialized view doubled as select 2 * (select people from totals) people;
@@ -61,3 +68,12 @@ grant select on people, secrets to analyst;
 alter default privileges grant select on tables to analyst;
 create publication own_publication for table people;
 reset role;
+
+-- As on Amazon RDS, where their owners are no superusers.
+create function nothing() returns event_trigger language plpgsql as 'begin end';
+create event trigger on_ddl on ddl_command_end execute function nothing();
+create foreign data wrapper wrapper;
+alter role master superuser;
+alter event trigger on_ddl owner to master;
+alter foreign data wrapper wrapper owner to master;
+alter role master nosuperuser;

@@ -24,7 +24,7 @@ const ROLES: [&str; 12] = [
     "alter role analyst set search_path = \"odd \"\"name\", public",
     "create database rdsadmin owner rdsadmin",
     "create database shop owner app",
-    "create database \"le dger\" owner app encoding 'LATIN1' locale 'C' template template0",
+    "create database \"bénch mark\" owner app encoding 'LATIN1' locale 'C' template template0",
     "alter database shop set work_mem = '7MB'",
     "revoke temporary on database shop from public",
 ];
@@ -66,7 +66,7 @@ impl Source {
         Ok(Source { server: Some(server), port, dir, pgbench: pg_bin().join("pgbench") })
     }
 
-    /// With every kind of object in `shop`, pgbench's tables in `le dger`, and the ledger's in `postgres`.
+    /// With every kind of object in `shop`, pgbench's tables in `bénch mark`, and the ledger's in `postgres`.
     pub fn varied() -> Result<Source> {
         let source = Source::start()?;
         source.run("shop", include_str!("schema.sql"))?;
@@ -81,7 +81,7 @@ impl Source {
                 .status
                 .success()
         );
-        source.run("le dger", "alter table pgbench_history replica identity full")?;
+        source.run("bénch mark", "alter table pgbench_history replica identity full")?;
         Ok(source)
     }
 
@@ -90,7 +90,7 @@ impl Source {
         command
             .args(["-h", "127.0.0.1", "-U", "app", "-p", &self.port.to_string()])
             .args(arguments)
-            .arg("le dger");
+            .arg("bénch mark");
         command
     }
 
@@ -106,7 +106,7 @@ impl Source {
     pub fn leftovers(&self) -> Result<i64> {
         let mut count =
             value(&mut connect_to(self.port)?, "select count(*) from pg_replication_slots")?;
-        for database in ["shop", "le dger", LEDGER] {
+        for database in ["shop", "bénch mark", LEDGER] {
             let publications = "select count(*) from pg_publication where pubname like 'sixfold%'";
             count += value::<i64>(&mut connect(self.port, database)?, publications)?;
         }
