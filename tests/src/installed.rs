@@ -1,4 +1,4 @@
-//! Whether something that `make install-test` installs is there. If not, each function says that the test is skipped.
+//! Whether something that `make install-test` installs is there. If not, a function says that the test is skipped.
 
 use std::path::Path;
 use std::process::Command;
@@ -40,6 +40,13 @@ pub fn extension(name: &str) -> bool {
         Path::new(shared.trim()).join(format!("extension/{name}.control")).is_file()
     });
     report(is_there, &format!("the extension {name}"))
+}
+
+/// Whether that PostgreSQL was built with ICU, which conda-forge's 16 is not. A test goes on without it.
+#[must_use]
+pub fn icu() -> bool {
+    let options = Command::new(pg_bin().join("pg_config")).arg("--configure").output();
+    !options.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("--without-icu"))
 }
 
 /// MariaDB's server.

@@ -52,7 +52,9 @@ pub fn prepare(cache: &Path, work: &Path) -> Result<Source> {
     let given = std::env::var_os(&variable).map(PathBuf::from).filter(|_| packaged.is_none());
     let mut version = match packaged {
         Some(installed) => fetch_newest(cache, major, installed)?,
-        None if given.is_some() => release.to_owned(),
+        None if given.is_some() => {
+            given.as_deref().and_then(release_of).unwrap_or(release).to_owned()
+        }
         None => {
             fetch_once(cache, release, |into| fetch_from_other_suites(into, &server)).with_context(|| {
                 format!("if Debian has no source of PostgreSQL {major}, set {variable} to a file like postgresql-{release}.tar.bz2")

@@ -29,7 +29,9 @@ fn said(output: &Output) -> String {
 #[test]
 fn a_physical_copy_is_safe_or_does_not_start() -> Result<()> {
     // Another encoding and collation, which copies must have too.
-    let mut cluster = Cluster::up(Options::with(&["--encoding=LATIN1", "--icu-locale=sv"]))?;
+    let has_icu = tests::installed::icu();
+    let locale = if has_icu { "--icu-locale=sv" } else { "--locale=C" };
+    let mut cluster = Cluster::up(Options::with(&["--encoding=LATIN1", locale]))?;
     run(&mut cluster.connect()?, "create table kept as select generate_series(1, 20000) n")?;
     let mut writer = lose_host(&cluster)?; // from here on, the table's pages are absent
     let scratch = directory_for_postgres()?;
@@ -51,9 +53,11 @@ fn a_physical_copy_is_safe_or_does_not_start() -> Result<()> {
         value(&mut writer, "select current_setting('server_version_num')::int / 10000")?;
     ensure!(fs::read_to_string(dir.join("data/PG_VERSION"))? == format!("{major}\n"));
     for client in [&mut restored, &mut writer] {
-        let swedish =
-            "select 'ä' > 'z' and 'a' < 'B' and current_setting('server_encoding') = 'LATIN1'";
-        ensure!(value::<bool>(client, swedish)?);
+        ensure!(value::<bool>(
+            client,
+            "select 'ä' > 'z' and current_setting('server_encoding') = 'LATIN1'"
+        )?);
+        ensure!(value::<bool>(client, "select 'a' < 'B'")? == has_icu);
     }
     drop(copy);
 

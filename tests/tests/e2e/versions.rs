@@ -195,6 +195,25 @@ mod full {
     }
 
     #[test]
+    fn a_ledger_is_upgraded_to_and_from_postgresql_16() -> Result<()> {
+        let Some(_minor) = tests::cluster::minors::upgradable_to(16)? else { return Ok(()) };
+        let cluster = Cluster::up(Options::with(&["--pg-version=15"]))?;
+        Ledger::create(&mut cluster.connect()?)?;
+        let ledger = Ledger::start(cluster.writer_port(), 0, 2).paced();
+        for major in ["16", "17"] {
+            ledger.wait_for_progress(20, PATIENCE)?;
+            cluster.sixfold(&["volume", "upgrade", "main", "--to", major])?;
+            ensure!(
+                value::<String>(&mut cluster.connect_when_ready()?, "show server_version")?
+                    .starts_with(major)
+            );
+        }
+        ledger.wait_for_progress(20, PATIENCE)?;
+        ledger.stop().verify(&mut cluster.connect_when_ready()?)?;
+        cluster.verify_volume().map(drop)
+    }
+
+    #[test]
     fn postgresql_17_survives_with_checksums() -> Result<()> {
         survives(17, "on", &["--data-checksums=on"]).map(drop)
     }
