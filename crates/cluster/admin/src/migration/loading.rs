@@ -51,6 +51,18 @@ impl<'a> Loading<'a> {
         volumes::lookup(&self.context.control, &self.name())
     }
 
+    /// Refuses to continue or cancel another engine's import, whose source would be left as it is.
+    pub fn check_engine(&self) -> anyhow::Result<()> {
+        let Some(volume) = self.find()? else { return Ok(()) };
+        let found = self.context.control.volume_with_engine(volume.id)?.engine;
+        ensure!(
+            found.name == self.engine.profile().name,
+            "volume {} has an unfinished import into {found}; give that import's source with --from",
+            self.destination.name
+        );
+        Ok(())
+    }
+
     /// The volume that has the import's name now, if it may be replaced.
     pub fn replaced(&self) -> anyhow::Result<Option<VolumeInfo>> {
         let Destination { name, replace, .. } = self.destination;

@@ -44,6 +44,7 @@ impl<'a> Follower<'a> for Import<'a> {
 impl<'a> Import<'a> {
     pub fn run(&self, step: Step) -> anyhow::Result<Outcome> {
         let (loading, name) = (&self.loading, self.loading.destination.name);
+        loading.check_engine()?;
         if step == Step::Cancel {
             // First, so that no subscription makes another slot, and a source that is gone for good is no obstacle.
             for volume in self.volumes()? {

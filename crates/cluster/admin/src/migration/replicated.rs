@@ -39,6 +39,7 @@ impl<'a> Import<'a> {
     pub fn run(&self, step: Step) -> anyhow::Result<Outcome> {
         let (loading, name) = (&self.loading, self.loading.destination.name);
         migrate::import::check_name(name)?;
+        loading.check_engine()?;
         if step == Step::Cancel {
             let volume = loading
                 .find()?

@@ -1,7 +1,7 @@
 //! Compares each table's row count and checksum on both servers (rule M34).
 
 use super::parallel::run_all;
-use super::session::Endpoint;
+use super::session::{Endpoint, identifier};
 use super::survey::Table;
 
 /// What one database's comparison has found.
@@ -14,9 +14,11 @@ pub(super) struct Comparison<'a> {
 
 /// The checksum is the sum of a 64-bit hash of each row's text, so the order of rows does not matter. Hash partitioning
 /// depends on that function, which is therefore the same in every version.
-fn checksum(table: &Table) -> String {
+fn checksum(table: &Table, search_path: &str) -> String {
     format!(
-        "SELECT count(*), sum(hashtextextended(ROW({})::text COLLATE \"C\", 0)) FROM ONLY {}",
+        "SET LOCAL search_path = {search_path};
+         SELECT pg_catalog.count(*), pg_catalog.sum(pg_catalog.hashtextextended(
+             ROW({})::pg_catalog.text COLLATE pg_catalog.\"C\", 0::pg_catalog.int8)) FROM ONLY {}",
         table.columns, table.quoted
     )
 }
@@ -28,7 +30,15 @@ pub(super) fn tables<'a>(
     tables: &'a [Table],
     jobs: usize,
 ) -> anyhow::Result<Comparison<'a>> {
-    let statements: Vec<String> = tables.iter().map(checksum).collect();
+    // The planner expands the functions of a table's indexes, which may need the source's usual schemas.
+    let schemas = servers[0]
+        .open(&[("dbname", database)])?
+        .column("SELECT pg_catalog.unnest(pg_catalog.current_schemas(false))")?;
+    let search_path = schemas
+        .iter()
+        .fold("pg_catalog".to_owned(), |path, schema| format!("{path}, {}", identifier(schema)));
+    let statements: Vec<String> =
+        tables.iter().map(|table| checksum(table, &search_path)).collect();
     let [source, target] = run_all(servers, database, &statements, (jobs, "comparing tables"))?;
     let mut found = Comparison::default();
     for ((table, source), target) in tables.iter().zip(source).zip(target) {

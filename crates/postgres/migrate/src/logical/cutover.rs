@@ -14,7 +14,7 @@ use super::{
     LogicalImport, compare, extension_tables, large_objects, listed, publication, roles, sequences,
     subscription,
 };
-use crate::checks::{Check, judge_with};
+use crate::checks::Check;
 
 /// So long the source must not have changed any table.
 const QUIET_FOR: Duration = Duration::from_secs(1);
@@ -69,28 +69,31 @@ impl<'a> Cutover<'a> {
         let mut cutover =
             Cutover { import, target, state, source, record, mark, position: Lsn::ZERO };
         // First, because DDL may be why replication does not go on.
-        cutover.check_schema(true)?;
+        cutover.check_schema()?;
+        if context.ignored.contains(&Check::Ddl) {
+            import.warn(
+                "DDL on these is not imported",
+                &import.schema_changes(&mut cutover.state, &cutover.record)?,
+            );
+        }
         cutover.wait_until_prepared()?;
         cutover.wait_until_quiet()?;
         import.refresh_views(&cutover.target, &mut cutover.state, &mut cutover.record)?;
         Ok(cutover)
     }
 
-    fn check_schema(&mut self, warns: bool) -> anyhow::Result<()> {
-        let context = self.import.context;
-        if !warns && context.ignored.contains(&Check::Ddl) {
+    fn check_schema(&mut self) -> anyhow::Result<()> {
+        if self.import.context.ignored.contains(&Check::Ddl) {
             return Ok(());
         }
         let changes = self.import.schema_changes(&mut self.state, &self.record)?;
-        let problem = (!changes.is_empty()).then(|| {
-            let text = format!(
-                "DDL on the source has changed these, and the copy does not have that: {}. Undo it there, or remove the import \
-                 with --cancel and begin again",
-                listed(&changes)
-            );
-            (Check::Ddl, text)
-        });
-        judge_with(context, Vec::new(), problem.as_slice())
+        ensure!(
+            changes.is_empty(),
+            "DDL on the source has changed these, and the copy does not have that: {}. Undo it there, or remove the import with \
+             --cancel and begin again (--ignore ddl skips this check)",
+            listed(&changes)
+        );
+        Ok(())
     }
 
     fn wait_until_prepared(&mut self) -> anyhow::Result<()> {
@@ -192,7 +195,7 @@ impl<'a> Cutover<'a> {
                 "the source was written to during the cutover ({writes}); stop its clients, and run --cutover again"
             );
         }
-        self.check_schema(false)
+        self.check_schema()
     }
 
     /// Compares the large objects. Any that differ are named, and the database's are then copied again.

@@ -106,9 +106,12 @@ pub(super) fn tables_with_usable_identities(
     let mut tables = tables(session)?;
     for table in tables.iter_mut().filter(|table| table.identity == Identity::WholeRow) {
         // Types such as `json` and `point` have no equality, and the server refuses this for them.
-        let probe =
-            format!("SELECT DISTINCT row(t.*) IS NULL, t.* FROM ONLY {} t LIMIT 0", table.quoted);
+        let probe = format!(
+            "PREPARE probe AS SELECT DISTINCT true, t.* FROM ONLY {} t; DEALLOCATE probe",
+            table.quoted
+        );
         if session.run(&probe).is_err() {
+            // Unless the connection has failed.
             session.run("SELECT")?;
             table.identity = Identity::None;
         }

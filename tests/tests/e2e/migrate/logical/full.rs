@@ -165,7 +165,9 @@ fn a_cancellation_leaves_nothing_whether_or_not_a_command_follows() -> Result<()
     follower.wait_for("no connection to the source")?;
     source.run("shop", "select pg_drop_replication_slot(slot_name) from pg_replication_slots; alter role master login")?;
     follower.wait_for("has lost replication slot")?;
-    assert!(source.leftovers()? > 0);
+    let other = ["import", "--from", "mysql://admin@127.0.0.1:1", "--volume", "shop", "--cancel"];
+    assert_refused(cluster.try_sixfold(&other)?, "unfinished import into");
+    assert!(source.leftovers()? > 0 && has_volume(&cluster, "shop")?);
     assert!(import(&cluster, &source, &["--cancel"])?.status.success() && is_clean(&source)?);
 
     let follower = follow(&cluster, &source)?;

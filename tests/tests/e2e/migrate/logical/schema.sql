@@ -49,7 +49,8 @@ create policy own on secrets using (owner = current_user);
 create function is_small(int) returns bool language sql immutable as 'select $1 < 10';
 create function fits(int) returns bool language plpgsql immutable as 'begin return is_small($1); end';
 create table checked (n int primary key check (fits(n)));
-create index on checked (fits(n));
+create function inlined(int) returns bool language sql immutable as 'select is_small($1)';
+create index on checked (fits(n), inlined(n));
 insert into checked values (1);
 
 create view moods as select p.id, p.name, count(*) from people p join events e on e.person = p.id group by p.id;
