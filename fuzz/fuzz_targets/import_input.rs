@@ -40,7 +40,10 @@ fuzz_target!(|input: &[u8]| {
         assert_eq!(conf::parse_line(&conf::format_line(&name, &value)), Some((name, value)));
     }
     let entries = toc::parse(&text);
-    assert!(toc::with_dependents(&entries, |entry| entry.object.0 != 0, |_| true).len() <= entries.len());
+    assert!(
+        toc::with_dependents(&entries, |entry| entry.object.0 != 0, |_| true).len()
+            <= entries.len()
+    );
     assert!(system_catalogs::mapped(input).count() <= input.len() / 8);
     assert!(system_catalogs::on_page(input).count() <= input.len() / 4);
 });
