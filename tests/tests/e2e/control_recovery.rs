@@ -95,8 +95,8 @@ fn the_ledger_is_complete_after_the_store_is_rolled_back_and_after_it_is_deleted
         registry::Client::new(&address).create_volume_with_engine(&request)
     };
     let refusal =
-        create(EngineVersion::new("postgresql", "16")).err().context("16 was accepted")?;
-    let named = "PostgreSQL 16; these cannot replay its records: a1, a2, b1, b2, c1, c2";
+        create(EngineVersion::new("postgresql", "14")).err().context("14 was accepted")?;
+    let named = "PostgreSQL 14; these cannot replay its records: a1, a2, b1, b2, c1, c2";
     ensure!(refusal.to_string().contains(named), "{refusal}");
     create(EngineVersion::new("mysql", "10.11"))?;
     for role in ["writer", "replica"] {

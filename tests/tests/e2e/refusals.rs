@@ -161,7 +161,7 @@ fn a_replica_of_another_major_version_is_refused() -> Result<()> {
     let dir = tempfile::tempdir()?;
     for program in ["postgres", "initdb"] {
         let path = dir.path().join(program);
-        std::fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 16.3'\n")?;
+        std::fs::write(&path, "#!/bin/sh\necho 'postgres (PostgreSQL) 14.3'\n")?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
     }
     let output = run_to_its_end(
@@ -172,7 +172,7 @@ fn a_replica_of_another_major_version_is_refused() -> Result<()> {
             .arg("--dir")
             .arg(dir.path().join("reader")),
     )?;
-    expect_refusal(&output, 1, &["postgresql) 16.3", "postgresql 15", "install"])?;
+    expect_refusal(&output, 1, &["postgresql) 14.3", "postgresql 15", "install"])?;
     ensure!(!dir.path().join("reader").exists(), "it has begun a directory");
     Ok(())
 }

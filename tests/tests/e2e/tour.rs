@@ -43,6 +43,17 @@ fn start_cluster(network: &Namespaces, checkout: &Path) -> Result<()> {
     }
 }
 
+/// The ends of the logs that tell why an instance has failed.
+fn instance_logs(checkout: &Path) -> Result<String> {
+    let mut tail = std::process::Command::new("sh");
+    tail.args([
+        "-c",
+        "tail -n 25 log/control.log log/writer.log log/main-*.log instances/*/postgres.log",
+    ]);
+    let output = tail.current_dir(checkout.join("sixfold-dev")).output()?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// The tour's ports are fixed, so it runs in a network namespace. Like a terminal, the shell's standard input has the
 /// later lines, where a command that reads it would swallow them.
 #[test]
@@ -68,7 +79,11 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
     let (printed, read) = (printed?, read?);
     // The last command, `verify-volume`, cannot judge a page that autovacuum keeps changing.
     let is_inconclusive = output.status.code() == Some(2) && printed.contains("\ninconclusive ");
-    ensure!(output.status.success() || is_inconclusive, "{printed}\nthe tour stopped:\n{read}");
+    ensure!(
+        output.status.success() || is_inconclusive,
+        "{printed}\nthe tour stopped:\n{read}\n{}",
+        instance_logs(checkout)?
+    );
     if is_inconclusive {
         eventually(|| {
             let mut verify = network.command(HOST, sixfold_binary());

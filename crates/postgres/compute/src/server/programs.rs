@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(parse("15.10 (Ubuntu 15.1-1)"), release(Version::V15, 10));
         assert_eq!(parse("17.2-custom"), release(Version::V17, 2));
         assert_eq!(parse("18beta1"), release(Version::V18, 0));
-        assert_eq!([parse("16.3"), parse("150.1"), parse("é"), parse("")], [None; 4]);
+        assert_eq!([parse("14.3"), parse("150.1"), parse("é"), parse("")], [None; 4]);
     }
 
     #[test]
