@@ -13,7 +13,11 @@ use tempfile::TempPath;
 use crate::cluster::open_to_everyone;
 
 /// Debian's libfaketime, for programs with threads.
-const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+pub const LIBRARY: &str = if cfg!(target_arch = "aarch64") {
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1"
+} else {
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
+};
 
 /// See the module's description.
 #[derive(Debug)]

@@ -192,8 +192,13 @@ pub fn fdatasync(fd: c_int) -> c_int {
 
 #[inline]
 pub fn sync_file_range(fd: c_int, offset: off_t, bytes: off_t, flags: u32) -> c_int {
+    // The libc crate lacks Arm's number.
+    #[cfg(target_arch = "aarch64")]
+    let number = 84;
+    #[cfg(not(target_arch = "aarch64"))]
+    let number = libc::SYS_sync_file_range;
     // SAFETY: no memory is involved.
-    int(unsafe { syscall(libc::SYS_sync_file_range, fd, offset, bytes, flags) })
+    int(unsafe { syscall(number, fd, offset, bytes, flags) })
 }
 
 #[inline]

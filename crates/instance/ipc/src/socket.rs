@@ -35,7 +35,7 @@ pub fn connect_abstract(name: &[u8]) -> Result<i32, i32> {
     let mut address = unnamed();
     let path = address.sun_path.get_mut(1..=name.len()).ok_or(libc::ENAMETOOLONG)?;
     for (place, byte) in path.iter_mut().zip(name) {
-        *place = byte.cast_signed();
+        *place = libc::c_char::from_ne_bytes([*byte]);
     }
     let length = std::mem::offset_of!(libc::sockaddr_un, sun_path) + 1 + name.len();
     let fd = new_socket(libc::SOCK_NONBLOCK)?;
@@ -207,7 +207,7 @@ fn with_address<T>(
     }
     let mut address = unnamed();
     for (place, byte) in address.sun_path.iter_mut().zip(short.as_bytes()) {
-        *place = byte.cast_signed();
+        *place = libc::c_char::from_ne_bytes([*byte]);
     }
     let result = call(&raw const address, size_of::<libc::sockaddr_un>());
     if let Some(fd) = directory {

@@ -291,6 +291,14 @@ pub fn sleep(milliseconds: u32) {
     futex_wait(&word, 0, milliseconds);
 }
 
+/// The size of the kernel's pages: 4 kB on x86-64, and up to 64 kB on Arm.
+#[doc(hidden)]
+#[must_use]
+pub fn kernel_page_bytes() -> usize {
+    // SAFETY: it only reads what the kernel gave the process at its start.
+    unsafe { libc::getauxval(libc::AT_PAGESZ) as usize }
+}
+
 /// A shared mapping of a whole file; unmapped on drop.
 #[derive(Debug)]
 pub struct Mapping {
@@ -320,8 +328,7 @@ impl Mapping {
         Ok(Mapping { start, bytes })
     }
 
-    /// Makes sure that bytes of it can be written, though they may be a hole in the file. Both numbers are
-    /// multiples of the page size.
+    /// Makes sure that bytes of it can be written, though they may be a hole in the file.
     ///
     /// # Errors
     /// ENOSPC when the disk is full.
@@ -330,6 +337,8 @@ impl Mapping {
             at.saturating_add(bytes) <= self.bytes.next_multiple_of(bytes),
             "not in the mapping"
         );
+        let before = at % kernel_page_bytes();
+        let (at, bytes) = (at - before, bytes + before);
         // SAFETY: the range lies in a live mapping; its content stays.
         let made = check(unsafe {
             let start = self.start.as_ptr().add(at);
@@ -346,6 +355,7 @@ impl Mapping {
     #[must_use]
     pub fn can_read(&self, at: usize) -> bool {
         assert!(at < self.bytes, "not in the mapping");
+        let at = at - at % kernel_page_bytes();
         let before = errno();
         // SAFETY: the page lies in a live mapping; its content stays.
         let read = check(unsafe {
@@ -390,5 +400,24 @@ impl Drop for Mapping {
     fn drop(&mut self) {
         // SAFETY: the mapping is ours and nothing borrowed from it outlives it.
         let _unmapped = unsafe { libc::syscall(libc::SYS_munmap, self.start.as_ptr(), self.bytes) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A page beyond the end of a file faults like a hole on a full disk.
+    #[test]
+    fn a_page_that_would_fault_is_noticed_at_any_offset() {
+        let page = kernel_page_bytes();
+        // SAFETY: the name is terminated.
+        let empty = unsafe { libc::memfd_create(c"empty".as_ptr(), libc::MFD_CLOEXEC) };
+        let mapping = Mapping::shared(empty, page).expect("mapped");
+        close(empty);
+        for at in [0, page / 16] {
+            assert_eq!(mapping.make_room(at, page / 16), Err(libc::ENOSPC), "at {at}");
+            assert!(!mapping.can_read(at), "at {at}");
+        }
     }
 }

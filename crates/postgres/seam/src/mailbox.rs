@@ -14,7 +14,7 @@
 use std::cell::UnsafeCell;
 use std::mem::offset_of;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst, fence};
 
 use crate::{Page, SegmentName, descriptor, sys};
 
@@ -166,6 +166,8 @@ impl Mailboxes {
         }
         // SAFETY: a loop writes the page only in the phase ANSWERING.
         unsafe { std::ptr::copy_nonoverlapping(mailbox.page.get(), page, 1) };
+        // The copy must be complete before the word is checked.
+        fence(SeqCst);
         Ok(mailbox.key() == key_of(name, block) && mailbox.word.load(SeqCst) == word)
     }
 
@@ -206,6 +208,8 @@ impl Mailboxes {
     pub fn answer(&self, miss: &Miss, page: &Page, wakeups: &mut Wakeups) {
         let Some(mailbox) = self.mailboxes.get(miss.mailbox) else { return };
         if mailbox.take_up(miss.word, ANSWERING) {
+            // A process that sees any of the new page must see the new phase.
+            fence(SeqCst);
             mailbox.set_key(key_of(&miss.name, miss.block));
             // SAFETY: in this phase nobody else reads or writes the page.
             unsafe { std::ptr::copy_nonoverlapping(page, mailbox.page.get(), 1) };

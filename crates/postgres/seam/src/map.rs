@@ -317,6 +317,8 @@ impl Map {
         if let Place::Word(word) = self.place(block) {
             word.update(|now| Some((now | ABSENT).wrapping_add(COUNT_ONE)));
         }
+        // A reader that sees the hole must see this too, and a system call is no barrier.
+        fence(SeqCst);
     }
 
     /// Releases a claim; the block is present now.

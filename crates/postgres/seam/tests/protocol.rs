@@ -378,6 +378,10 @@ fn what_a_truncated_file_grows_by_is_present() {
     std::fs::remove_dir_all(&directory).expect("scratch");
 }
 
+fn in_kernel_pages(bytes: u64) -> u64 {
+    bytes.next_multiple_of(ipc::sys::kernel_page_bytes() as u64)
+}
+
 fn map_bytes(world: &World) -> u64 {
     let map = std::fs::metadata(world.instance.map(&NAME).as_str()).expect("a map");
     std::os::unix::fs::MetadataExt::blocks(&map) * 512
@@ -391,12 +395,12 @@ fn a_map_takes_space_only_where_it_is_used() {
     assert!((0..SEGMENT).all(|block| world.map.state(block).is_absent()));
     assert_eq!(world.map.present(0..SEGMENT).count(), 0);
     // A tmpfs allocates the header when it is read.
-    assert!(map_bytes(&world) <= 4096);
+    assert!(map_bytes(&world) <= in_kernel_pages(4096));
 
     world.write(3, 1, claimant);
     let present: Vec<u32> = world.map.present(0..SEGMENT).map(|(block, _)| block).collect();
     assert_eq!(present, [3]);
-    assert_eq!(map_bytes(&world), 2 * 4096);
+    assert_eq!(map_bytes(&world), in_kernel_pages(2 * 4096));
 
     let (late, kept) = (world.map.state(70_000), 1500);
     seam::access::discard(&world.map, &NAME, claimant, kept..SEGMENT, || {
@@ -409,7 +413,7 @@ fn a_map_takes_space_only_where_it_is_used() {
     assert!(!world.map.claim_fill(70_000, late, claimant), "a late fill");
     assert!((4..kept).all(|block| world.map.state(block).is_absent()));
     assert!((kept..SEGMENT).all(|block| world.map.is_untouched(block)));
-    assert_eq!(map_bytes(&world), 3 * 4096);
+    assert_eq!(map_bytes(&world), in_kernel_pages(3 * 4096));
 
     assert!(world.map.claim_evict(70_000, claimant));
     world.map.make_absent(70_000);
@@ -427,7 +431,7 @@ fn a_file_of_any_length_begins_absent_and_grows_present() {
         let name = SegmentName { relation: 20_000 + blocks, ..NAME };
         Map::lay_out_absent(world.instance, &name, blocks).expect("laid out");
         let file = std::fs::metadata(world.instance.map(&name).as_str()).expect("a map");
-        assert!(std::os::unix::fs::MetadataExt::blocks(&file) * 512 <= 2 * 4096);
+        assert!(std::os::unix::fs::MetadataExt::blocks(&file) * 512 <= 2 * in_kernel_pages(4096));
         let map = Map::open(world.instance, &name).expect("opened").expect("exists");
         for has_room in [false, true] {
             let present = map.present(0..SEGMENT).map(|(block, _)| block);

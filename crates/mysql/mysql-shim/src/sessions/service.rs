@@ -8,6 +8,7 @@ use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::os::unix::net::UnixStream;
 use std::ptr::null_mut;
 use std::slice;
+use std::sync::atomic::{Ordering::Acquire, fence};
 
 use mywire::packet::ServerError;
 use mywire::server::{Column, Connection, Reply};
@@ -88,6 +89,8 @@ pub fn start(shim: &'static Shim) {
         while !is_set(c"mysqld_server_started") {
             ipc::sys::sleep(2);
         }
+        // The server's state is read only after its flag.
+        fence(Acquire);
         in_session(|handle| {
             // SAFETY: the handle is this thread's.
             let execute = |sql: &str| unsafe { query(handle, sql.as_bytes()) };

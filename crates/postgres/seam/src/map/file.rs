@@ -167,10 +167,18 @@ fn write_at(fd: i32, page: &[u8], offset: usize) -> Result<(), i32> {
     }
 }
 
+/// Fills the rest of the kernel's page around a page with zeros, since a store needs space for all of it. Call it before writing there.
+fn pad(fd: i32, at: usize) -> Result<(), i32> {
+    let start = at - at % sys::kernel_page_bytes();
+    let pages = (start..MAP_BYTES.min(start + sys::kernel_page_bytes())).step_by(PAGE_BYTES);
+    pages.filter(|other| *other != at).try_for_each(|other| write_at(fd, &[0; PAGE_BYTES], other))
+}
+
 fn write_dense(fd: i32, absent: u32) -> Result<(), i32> {
     let mut header = header(DENSE);
     let allocated = layout::offset_of(absent).next_multiple_of(PAGE_BYTES) as u32;
     put(&mut header, ALLOCATED_AT, std::iter::once(allocated));
+    pad(fd, allocated as usize - PAGE_BYTES)?;
     write_at(fd, &header, 0)?;
     let mut firsts = (0..absent).step_by(PAGE_BLOCKS as usize);
     firsts.try_for_each(|first| write_at(fd, &page_of(absent - first), layout::offset_of(first)))
@@ -183,6 +191,10 @@ fn write_sparse(fd: i32, absent: u32) -> Result<(), i32> {
     let later = (whole..BLOCKS_PER_SEGMENT / PAGE_BLOCKS)
         .map(|page| layout::plain_page(page == whole && rest > 0));
     put(&mut header, PAGES_AT + whole as usize * 4, later);
+    pad(fd, 0)?;
+    if rest > 0 {
+        pad(fd, layout::offset_of(absent - rest))?;
+    }
     write_at(fd, &header, 0)?;
     match rest {
         0 => Ok(()),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Acquire, Ordering::Relaxed, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
@@ -141,7 +141,10 @@ impl PageFile {
 
     /// Whether anybody but the caller holds the file, through this entry or another.
     pub(crate) fn is_in_use(self: &Arc<PageFile>) -> bool {
-        Arc::strong_count(self) > 1 || Arc::strong_count(&self.shared) > 1
+        let is_held = Arc::strong_count(self) > 1;
+        // In this order: a holder may make another entry and then drop this one.
+        fence(Acquire);
+        is_held || Arc::strong_count(&self.shared) > 1
     }
 
     /// What is known of it while it is not downloaded.
