@@ -18,6 +18,8 @@ fn a_stock_server_under_a_ledger_is_imported_upgraded_and_exported_with_nothing_
 {
     let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
     let source = Source::start(&[])?;
+    let trigrams = "create extension pg_trgm; create index on marks using gin(mark gin_trgm_ops)";
+    run(&mut connect_to(source.port())?, trigrams)?;
     let cluster = Cluster::up(Options::with(&["--group-size", "16MB"]))?;
     let ledger = Ledger::start(source.port(), 0, 2).paced();
     ledger.wait_for_progress(20, PATIENCE)?;

@@ -154,13 +154,14 @@ impl Skeleton {
     /// its presence map).
     ///
     /// # Errors
-    /// When the file system refuses.
+    /// When the file system refuses, or the database needs another processor architecture.
     pub fn finish(
         &self,
         catalog: &Catalog,
         contents: &Contents,
         relation: &mut dyn FnMut(&Path, &SegmentName, u32) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        catalog.check_architecture()?;
         let major = catalog.dialect().version;
         let control = ControlFile::decode_any(&contents.control).ok();
         for oid in catalog.tablespaces().keys() {

@@ -165,6 +165,7 @@ impl Import<'_> {
         if let Ok(version) = self.read(crate::functions::install::MARKER) {
             self.catalog.put_file(&mut self.draft, file::FUNCTIONS, version);
         }
+        self.catalog.record_architecture(&mut self.draft);
         self.draft.put(Key::State, state);
         self.record()
     }

@@ -49,6 +49,8 @@ pub mod file {
     pub const VACUUM_COUNTS: std::ops::Range<u32> = 0x1000..0x1400;
     /// The writer's working set, in pieces: see [`crate::prewarm`].
     pub const WORKING_SET: std::ops::Range<u32> = 0x2000..0x2010;
+    /// Present if the database was created where C's `char` is unsigned, as on Arm (D410).
+    pub(crate) const UNSIGNED_CHAR: u32 = 0x3ffc;
     /// What the databases need from a host (D282).
     pub(crate) const NEEDS: u32 = 0x3ffd;
     /// Whether the volume is an inactive copy: see [`crate::activation`].

@@ -1,7 +1,8 @@
 //! The catalog: which relations, databases and small files exist, and in which group each extent lies.
 //!
-//! Reading order: [`changes`], `extents`, `extent_map`, [`mirror`], `copying`, `dialect`, `large`, [`origins`], [`read`].
+//! Reading order: [`changes`], `extents`, `extent_map`, [`mirror`], `copying`, `dialect`, `architecture`, `large`, [`origins`], [`read`].
 
+mod architecture;
 pub mod changes;
 mod copying;
 mod dialect;

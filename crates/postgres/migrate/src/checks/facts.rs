@@ -19,6 +19,7 @@ const OF_CLUSTER: &str = "
     UNION SELECT 'collation', datlocprovider::text,
         CASE datlocprovider WHEN 'c' THEN datcollate ELSE coalesce(j->>'daticulocale', j->>'datlocale') END,
         coalesce(datcollversion, '') FROM pg_database d, to_jsonb(d) j
+    UNION SELECT 'signed char', (hashchar((-1)::\"char\") = hashint4(-1))::text, '', ''
     UNION SELECT 'tablespace', spcname::text, '', '' FROM pg_tablespace WHERE oid >= 16384";
 
 /// `pg_depend` leaves out built-in collations, of which `unicode` uses ICU.
@@ -32,6 +33,8 @@ const OF_DATABASE: &str = "
             UNION SELECT attcollation FROM pg_attribute)
     UNION SELECT 'subscription', subname::text, '', '' FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
         WHERE subenabled AND datname = current_database()
+    UNION SELECT 'trigram index', current_database() || '.' || indexrelid::regclass, '', '' FROM pg_index
+        JOIN pg_opclass c ON c.oid = ANY (indclass) WHERE opcname IN ('gin_trgm_ops', 'gist_trgm_ops')
     UNION SELECT 'unlogged', current_database() || '.' || oid::regclass, '', '' FROM pg_class
         WHERE relpersistence = 'u' AND relkind = 'r'";
 
@@ -58,6 +61,9 @@ pub(crate) struct Facts {
     pub tablespaces: Vec<String>,
     pub subscriptions: Vec<String>,
     pub unlogged: Vec<String>,
+    pub trigram_indexes: Vec<String>,
+    /// Of C's `char` in the server that wrote the data. A data directory does not tell.
+    pub is_char_signed: Option<bool>,
 }
 
 /// Runs one line of SQL and returns text that contains its answer, or `None` if the database cannot be inspected.
@@ -84,6 +90,7 @@ impl Facts {
         Facts::gather(&mut |database, statement| {
             programs.single_user(pgdata, database.unwrap_or("template0"), statement).map(Some)
         })
+        .map(|facts| Facts { is_char_signed: None, ..facts })
     }
 
     pub fn add(&mut self, answer: &str) -> anyhow::Result<()> {
@@ -103,6 +110,8 @@ impl Facts {
                 "library" => self.libraries.extend([name]),
                 "tablespace" => self.tablespaces.push(name),
                 "subscription" => self.subscriptions.push(name),
+                "trigram index" => self.trigram_indexes.push(name),
+                "signed char" => self.is_char_signed = name.parse().ok(),
                 _ => self.unlogged.push(name),
             }
         }

@@ -1,7 +1,8 @@
 //! What is checked before anything is copied (rule M1).
 //!
-//! Reading order: [`facts`] (what the cluster needs), `locales`, here (extensions, build options, free space).
+//! Reading order: [`facts`] (what the cluster needs), `locales`, [`architecture`], here (extensions, build options, free space).
 
+pub(crate) mod architecture;
 pub(crate) mod facts;
 mod locales;
 

@@ -311,6 +311,7 @@ impl<'t, 'a> Loader<'t, 'a> {
             "the source's WAL position, {wal_start}, is too low for its size; raise it with `pg_resetwal -l`"
         );
         self.catalog.put_file(&mut self.draft, file::CONTROL_TEMPLATE, bytes);
+        self.catalog.record_architecture(&mut self.draft);
         self.draft.put(Key::State, redo::State::of_control_file(&control).encode());
         self.target.watermark = control.checkpoint_copy.next_xid;
         Ok(control)

@@ -191,6 +191,7 @@ fn check_host(
     let left_out = settings.keep_portable();
     facts.libraries.extend(settings.libraries());
     checks::host(facts, programs)?;
+    checks::architecture::check(facts, programs)?;
     settings.set("ssl", "on");
     settings.keep_accepted(programs)?;
     if let Some(names) = settings.get("shared_preload_libraries").filter(|names| !names.is_empty())
