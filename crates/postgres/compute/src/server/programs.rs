@@ -1,13 +1,21 @@
 //! Finds the installed programs of a PostgreSQL version.
 
 use std::env;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 use pgwal::Version;
 
 use crate::server::imports;
+
+const ADVICE: &str = "install postgresql-15, -16, -17 or -18, or set SIXFOLD_PG_BIN to the directory of their programs";
+/// How long an unchanged program is not asked for its version again. One search asks dozens of times. It is short,
+/// because what the program loads or runs may change too.
+const ANSWER_KEPT_FOR: Duration = Duration::from_secs(2);
 
 /// A release of a supported version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,23 +52,37 @@ pub fn variable(version: Version) -> String {
 /// # Errors
 /// When they are missing, do not run, or are not of a supported version.
 pub fn release(bin: &Path) -> anyhow::Result<Release> {
-    let advice = "install postgresql-15, -16, -17 or -18, or set SIXFOLD_PG_BIN to the directory of their programs";
-    let shown = bin.display();
+    /// The inode, and the time of its last change.
+    type Stamp = Option<(u64, u64, i64, i64)>;
+    static RECENT: Mutex<Vec<(Stamp, Instant, Release)>> = Mutex::new(Vec::new());
     ensure!(
         has_programs(bin),
-        "PostgreSQL's programs were not found in {shown}, or this user cannot reach them; {advice}"
+        "PostgreSQL's programs were not found in {}, or this user cannot reach them; {ADVICE}",
+        bin.display()
     );
+    let file = bin.join("postgres").metadata().ok();
+    let stamp = file.map(|file| (file.dev(), file.ino(), file.ctime(), file.ctime_nsec()));
+    let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    recent().retain(|(stamp, asked, _)| stamp.is_some() && asked.elapsed() < ANSWER_KEPT_FOR);
+    if let Some((.., release)) = recent().iter().find(|(known, ..)| *known == stamp) {
+        return Ok(*release);
+    }
+    ask_for_release(bin).inspect(|release| recent().push((stamp, Instant::now(), *release)))
+}
+
+fn ask_for_release(bin: &Path) -> anyhow::Result<Release> {
+    let shown = bin.display();
     let answer = Command::new(bin.join("postgres"))
         .arg("--version")
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("cannot run {shown}/postgres; {advice}"))?;
+        .with_context(|| format!("cannot run {shown}/postgres; {ADVICE}"))?;
     let output = if answer.status.success() { answer.stdout } else { answer.stderr };
     let output = String::from_utf8_lossy(&output);
     let output = output.trim();
     Release::parse(output).with_context(|| {
         format!(
-            "{shown} contains `{output}`, but PostgreSQL 15, 16, 17 or 18 is required; {advice}"
+            "{shown} contains `{output}`, but PostgreSQL 15, 16, 17 or 18 is required; {ADVICE}"
         )
     })
 }
@@ -158,6 +180,22 @@ mod tests {
         assert_eq!(parse("17.2-custom"), release(Version::V17, 2));
         assert_eq!(parse("18beta1"), release(Version::V18, 0));
         assert_eq!([parse("14.3"), parse("150.1"), parse("é"), parse("")], [None; 4]);
+    }
+
+    #[test]
+    fn a_replaced_program_is_asked_again_at_once() -> anyhow::Result<()> {
+        let bin = tempfile::tempdir()?;
+        for minor in [7, 8] {
+            // By another process: a program that this one has open for writing cannot run.
+            let install = format!(
+                "printf '#!/bin/sh\\necho \"postgres (PostgreSQL) 15.{minor}\"' > new; chmod +x new; mv new postgres; touch initdb"
+            );
+            assert!(
+                Command::new("sh").args(["-ec", &install]).current_dir(&bin).status()?.success()
+            );
+            assert_eq!([release(bin.path())?.minor, release(bin.path())?.minor], [minor; 2]);
+        }
+        Ok(())
     }
 
     #[test]
