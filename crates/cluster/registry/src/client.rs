@@ -3,18 +3,20 @@
 //! Of several control processes one leads. It is found by asking: the one that answered last, the one that
 //! another names, then all. Every request may be repeated (G3), so one without an answer goes to the next.
 
+mod answer;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tls::{Credentials, Expect, Role};
 use types::{NodeId, VolumeId};
 
 use crate::check::{CheckProgress, CheckWish};
 use crate::endpoints::Endpoints;
 use crate::engine::WithEngine;
-use crate::error::{Error, NotLeader, Problem, ProblemCode};
+use crate::error::{Error, NotLeader};
 use crate::failover::{SwitchBegun, SwitchOver};
 use crate::metadata::{NodeHeartbeat, NodeHeartbeatAnswer};
 use crate::{
@@ -22,6 +24,7 @@ use crate::{
     InstanceHeartbeat, LimitVolume, NodeInfo, NodeRegistered, NodeRegistration, OpenVolume, Rescue,
     Rescued, SetDuty, Topology, VolumeInfo, VolumeUse, WriterReady,
 };
+use answer::{Failure, Parse, Refusal, read};
 
 /// Longest wait for an answer. Creating segments waits for nodes, so it is not short.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,8 +32,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for heartbeats. One on its way to a leader whose host is lost is not to outlast the choice of the next.
 pub(crate) const BEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Largest answer: a volume of 128 TiB takes some ten megabytes.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
 /// Longest wait for a connection. Short, because a lost leader is asked again and again until another is chosen.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -306,10 +307,7 @@ impl Client {
         path: &str,
         timeout: Duration,
     ) -> Result<A, Error> {
-        self.ask(|address| {
-            let request = self.agent(path).get(url(address, path)).config();
-            read(address, path, request.timeout_global(Some(timeout)).build().call())
-        })
+        self.request(path, None, timeout)
     }
 
     /// Has the node whose HTTP address this is check what it stores, at once.
@@ -342,9 +340,45 @@ impl Client {
         body: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, Error> {
+        let body = serde_json::to_vec(body).map_err(|error| Error::Unreachable {
+            address: self.addresses.clone(),
+            reason: error.to_string(),
+        })?;
+        self.request(path, Some(&body), timeout)
+    }
+
+    /// Only this much is compiled for each type of answer.
+    fn request<A: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&[u8]>,
+        timeout: Duration,
+    ) -> Result<A, Error> {
+        let mut answer = None;
+        self.exchange(path, body, timeout, &mut |text| {
+            answer = Some(serde_json::from_str(text)?);
+            Ok(())
+        })?;
+        Ok(answer.expect("an exchange succeeds only after parsing"))
+    }
+
+    fn exchange(
+        &self,
+        path: &str,
+        body: Option<&[u8]>,
+        timeout: Duration,
+        parse: Parse<'_>,
+    ) -> Result<(), Error> {
         self.ask(|address| {
-            let request = self.agent(path).post(url(address, path)).config();
-            read(address, path, request.timeout_global(Some(timeout)).build().send_json(body))
+            let (agent, url, timeout) = (self.agent(path), url(address, path), Some(timeout));
+            let answer = match body {
+                None => agent.get(url).config().timeout_global(timeout).build().call(),
+                Some(body) => {
+                    let request = agent.post(url).content_type("application/json; charset=utf-8");
+                    request.config().timeout_global(timeout).build().send(body)
+                }
+            };
+            read(address, path, answer, parse)
         })
     }
 
@@ -360,16 +394,16 @@ impl Client {
     }
 
     /// Has whoever leads answer.
-    fn ask<A>(&self, ask: impl Fn(&str) -> Result<A, Failure>) -> Result<A, Error> {
+    fn ask(&self, mut ask: impl FnMut(&str) -> Result<(), Failure>) -> Result<(), Error> {
         let began = Instant::now();
         let mut pause = Duration::ZERO;
         loop {
             let (mut refused, mut silent, mut may_elect) = (None, None, false);
             for address in self.in_turn() {
                 match ask(&address) {
-                    Ok(answer) => {
+                    Ok(()) => {
                         self.follow(address);
-                        return Ok(answer);
+                        return Ok(());
                     }
                     Err(Failure::NotLeader(Refusal { refusal, store_is_down })) => {
                         let NotLeader { problem, leader } = refusal;
@@ -401,24 +435,6 @@ impl Client {
     }
 }
 
-/// The answer of a control process that does not lead.
-#[derive(Deserialize)]
-struct Refusal {
-    #[serde(flatten)]
-    refusal: NotLeader,
-    /// It has not reached the control store for longer than an election takes.
-    #[serde(default)]
-    store_is_down: bool,
-}
-
-/// Why one address did not do it.
-enum Failure {
-    NotLeader(Refusal),
-    /// There is no answer, for this reason.
-    Silent(String),
-    Other(Error),
-}
-
 fn split(addresses: &str) -> impl Iterator<Item = &str> {
     addresses.split(',').map(input::address::without_http).filter(|address| !address.is_empty())
 }
@@ -427,45 +443,13 @@ fn url(address: &str, path: &str) -> String {
     format!("http://{address}{path}")
 }
 
-fn read<A: DeserializeOwned>(
-    address: &str,
-    path: &str,
-    answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
-) -> Result<A, Failure> {
-    let silent = |error: ureq::Error| Failure::Silent(error.to_string());
-    let foreign =
-        |reason: String| Failure::Other(Error::Foreign { address: address.to_owned(), reason });
-    let mut answer = answer.map_err(silent)?;
-    let status = answer.status();
-    let is_local = address.starts_with("127.0.0.1:") || address.starts_with("localhost:");
-    let hint = answer.headers().get(tls::DEVELOPMENT_HEADER).filter(|_| is_local);
-    if let Some(hint) = hint.and_then(|hint| hint.to_str().ok()) {
-        tls::adopt(hint);
-    }
-    let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
-    let body = body.map_err(silent)?;
-    if status.is_success() {
-        return serde_json::from_str(&body).map_err(|error| foreign(format!("{path}: {error}")));
-    }
-    match serde_json::from_str::<Problem>(&body) {
-        // Like a failed handshake: it passes when the certificates do.
-        Ok(problem) if status == 401 => Err(Failure::Silent(problem.message)),
-        Ok(problem) if problem.code == ProblemCode::NotLeader => {
-            let plain =
-                Refusal { refusal: NotLeader { problem, leader: None }, store_is_down: false };
-            Err(Failure::NotLeader(serde_json::from_str(&body).unwrap_or(plain)))
-        }
-        Ok(problem) => Err(Failure::Other(Error::Refused(problem))),
-        Err(_) => Err(foreign(format!("{path} returned {status}"))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+    use crate::error::{Problem, ProblemCode};
 
     #[test]
     fn a_dead_address_is_unreachable_and_temporary() {

@@ -141,6 +141,14 @@ impl Job {
         name: &str,
         work: impl FnOnce() + Send + 'static,
     ) -> std::io::Result<()> {
+        self.spawn_boxed(name, Box::new(work))
+    }
+
+    fn spawn_boxed(
+        &'static self,
+        name: &str,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> std::io::Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || drop(self.contain(work))).map(drop)
     }
