@@ -58,7 +58,7 @@ impl Workload {
     }
 
     fn answers(&self, client: &mut Client) -> Result<Vec<Vec<i32>>> {
-        run(client, "set enable_seqscan = off; set statement_timeout = '60s'")?;
+        run(client, "set jit = off; set enable_seqscan = off; set statement_timeout = '60s'")?;
         self.queries.iter().map(|query| column(client, query)).collect()
     }
 

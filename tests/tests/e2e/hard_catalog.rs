@@ -31,7 +31,7 @@ fn catalogs_are_whole(client: &mut Client, tables: i32) -> Result<()> {
          where relname ~ '^mapped_[0-9]+$' and attnum > 0",
     )?;
     ensure!(columns == i64::from(tables) * 2, "{columns} columns of {tables} tables");
-    run(client, "set enable_seqscan = off")?;
+    run(client, "set jit = off; set enable_seqscan = off")?;
     planned(client, "Index", "select oid from pg_class where relname = 'mapped_1'")?;
     for n in 1..=tables {
         let sql = format!("select count(*) from mapped_{n} where b = 'row'");
@@ -177,7 +177,7 @@ fn unlogged_is_empty_and_usable(client: &mut Client) -> Result<()> {
         client,
         "insert into u1(t) select 'x' from generate_series(1, 3000);
          insert into u1(t, p, a, b) values ('y', '(1,2)', '{1,2}', 5);
-         set enable_seqscan = off",
+         set jit = off; set enable_seqscan = off",
     )?;
     for (index, question) in [
         ("u1_pkey", "n = 17"),

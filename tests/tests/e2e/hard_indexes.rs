@@ -40,7 +40,7 @@ const ROWS: i64 = 40_000;
 fn asked(client: &mut Client, case: &Case, when: &str) -> Result<()> {
     for question in case.questions {
         let sql = format!("select n from {} where {question} order by n", case.table);
-        run(client, "set enable_seqscan = off")?;
+        run(client, "set jit = off; set enable_seqscan = off")?;
         planned(client, &format!("{}_i", case.table), &sql)?;
         let by_index: Vec<i32> = column(client, &sql)?;
         run(client, "reset all; set enable_indexscan = off; set enable_bitmapscan = off")?;
@@ -248,7 +248,7 @@ fn a_concurrent_build_killed_in_the_middle_leaves_an_invalid_index_that_reindex_
     let sql = "select n from h_conc where c between '1' and '5' order by n";
     run(&mut client, "set enable_indexscan = off; set enable_bitmapscan = off")?;
     let by_table: Vec<i32> = column(&mut client, sql)?;
-    run(&mut client, "reset all; set enable_seqscan = off")?;
+    run(&mut client, "reset all; set jit = off; set enable_seqscan = off")?;
     planned(&mut client, "h_conc_i", sql)?;
     same("reindexed", &column(&mut client, sql)?, &by_table)?;
     sound(&cluster)

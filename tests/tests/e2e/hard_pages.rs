@@ -111,7 +111,10 @@ fn disagreements(client: &mut Client, table: &str) -> Result<()> {
 
 /// The numbers that an index-only scan finds.
 fn index_only(client: &mut Client, table: &str) -> Result<Vec<i32>> {
-    run(client, "set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off")?;
+    run(
+        client,
+        "set jit = off; set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off",
+    )?;
     let sql = format!("select n from {table} where n > 0 order by n");
     planned(client, "Index Only Scan", &sql)?;
     let found = column(client, &sql)?;
@@ -236,7 +239,7 @@ fn entries_that_a_split_moves_behind_a_vacuum_are_removed_though_the_pages_were_
     let all = "select n from moved where n >= 40000 order by n";
     run(
         &mut holder,
-        "set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off",
+        "set jit = off; set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off",
     )?;
     planned(&mut holder, "Index Only Scan", all)?;
     run(&mut holder, &format!("begin; declare held cursor for {all}; fetch 1 from held"))?;
@@ -249,7 +252,7 @@ fn entries_that_a_split_moves_behind_a_vacuum_are_removed_though_the_pages_were_
     vacuum.join().expect("no panic")?;
     // Rows in the places of those that are gone.
     run(&mut client, "insert into moved select generate_series(100001, 140000)")?;
-    run(&mut client, "set enable_seqscan = off; set enable_bitmapscan = off")?;
+    run(&mut client, "set jit = off; set enable_seqscan = off; set enable_bitmapscan = off")?;
     run(&mut client, "set enable_indexonlyscan = off")?;
     let found = "select count(*) from moved where n between 50001 and 60000";
     planned(&mut client, "Index Scan", found)?;
@@ -324,7 +327,10 @@ fn what_is_read_ahead_never_overwrites_what_was_written() -> Result<()> {
     let rounds = std::thread::scope(|scope| -> Result<i32> {
         let reader = scope.spawn(|| -> Result<usize> {
             let mut client = connect_to(port)?;
-            run(&mut client, "set enable_seqscan = off; set enable_indexscan = off")?;
+            run(
+                &mut client,
+                "set jit = off; set enable_seqscan = off; set enable_indexscan = off",
+            )?;
             run(&mut client, "set effective_io_concurrency = 200")?;
             let mut scans = 0;
             while !stop.load(Ordering::SeqCst) {

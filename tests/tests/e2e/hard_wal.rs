@@ -273,7 +273,7 @@ fn images_in(cluster: &Cluster, compression: &str) -> Result<()> {
          where c = md5(n::text) || repeat('z', case when n <= 8000 then n % 200 else 0 end) order by n"
     );
     same(&format!("under {compression}"), &pairs(&mut client, &whole)?, &expected)?;
-    run(&mut client, "set enable_seqscan = off")?;
+    run(&mut client, "set jit = off; set enable_seqscan = off")?;
     for (index, question) in [
         ("b", "n = 14".to_owned()),
         ("g", "to_tsvector('simple', c) @@ to_tsquery('simple', md5('8500'))".to_owned()),

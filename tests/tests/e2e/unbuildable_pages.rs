@@ -48,7 +48,7 @@ fn break_table(client: &mut Client, name: &str) -> Result<()> {
 
 fn delete_item(client: &mut Client, table: &str, item: u32) -> Result<()> {
     let sql = format!("delete from {table} where ctid = '(2,{item})'");
-    client.batch_execute("set enable_seqscan = off")?;
+    client.batch_execute("set jit = off; set enable_seqscan = off")?;
     ensure!(client.execute(&sql, &[])? == 1, "{sql} finds no row");
     Ok(())
 }
@@ -69,7 +69,8 @@ const BY_INDEX: &str = "select count(*) from indexed where n > 1000";
 
 /// The query fails with an error that names the relation's file and the block.
 fn is_refused(client: &mut Client, sql: &str, relation: &str, block: u32) -> Result<()> {
-    client.batch_execute("set enable_seqscan = off; set statement_timeout = '60s'")?;
+    client
+        .batch_execute("set jit = off; set enable_seqscan = off; set statement_timeout = '60s'")?;
     let file: String = value(client, &format!("select pg_relation_filepath('{relation}')"))?;
     let error = client.simple_query(sql).err().with_context(|| format!("{sql} succeeds"))?;
     let error = error.as_db_error().with_context(|| format!("{sql}: {error}"))?;

@@ -72,7 +72,7 @@ pub fn check_rows(client: &mut Client) -> Result<()> {
         "select (select count(*) from accounts where tags @> '{{3}}')
               = (select count(*) from ({EXPECTED}) expected where tags @> '{{3}}')"
     );
-    client.batch_execute("set enable_seqscan = off")?;
+    client.batch_execute("set jit = off; set enable_seqscan = off")?;
     ensure!(value::<bool>(client, &by_index)?, "the GIN index differs");
     amcheck(client)?;
     ensure!(value::<i32>(client, "insert into accounts default values returning id")? > 12000);

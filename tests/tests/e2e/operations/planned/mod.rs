@@ -24,7 +24,7 @@ const UNLOGGED: &str = "
     insert into scratch(text) select repeat('x', 5000) from generate_series(1, 100)";
 
 fn check_unlogged(client: &mut Client) -> Result<()> {
-    run(client, "set enable_seqscan = off")?;
+    run(client, "set jit = off; set enable_seqscan = off")?;
     let whole = "select count(*) from scratch where id > 0 and text = repeat('x', 5000)";
     assert_eq!(value::<i64>(client, whole)?, 100);
     assert!(value::<i64>(client, "select nextval('scratch_id_seq')")? > 100);
