@@ -20,8 +20,8 @@ use crate::output::print_either;
   sixfold volume upgrade shop --to 11.8
   sixfold volume rewind main --undo               back to the old version, as it was at the upgrade
 
-The upgrade is first rehearsed on the schema. Then the writer shuts down, and the volume is copied to --work-dir, upgraded
-with pg_upgrade and copied back. Its instances restart on the new version, at the same endpoints, so every database host
+The upgrade is first rehearsed on the schema. Then the writer shuts down, and pg_upgrade converts a copy of the volume's
+system catalogs in --work-dir. Its instances restart on the new version, at the same endpoints, so every database host
 needs that version installed. Logical replication slots are carried over; their consumers must have caught up. The old
 volume is kept as NAME.before-N until you delete it.
 
