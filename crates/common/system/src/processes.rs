@@ -64,6 +64,14 @@ impl Process {
         program.is_some_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
     }
 
+    /// The word after the program's name on its command line.
+    #[doc(hidden)]
+    pub fn first_argument(self) -> Option<Vec<u8>> {
+        let is_emulated = entry(self.pid)?.exe().is_ok_and(|exe| is_emulator(&exe));
+        let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).ok()?;
+        line.split(|byte| *byte == 0).nth(if is_emulated { 3 } else { 1 }).map(<[u8]>::to_vec)
+    }
+
     /// How long it has been running.
     pub fn age(self) -> Duration {
         let uptime = Uptime::current().map(|uptime| uptime.uptime_duration()).unwrap_or_default();
@@ -128,10 +136,20 @@ pub fn working_in(dir: &Path, programs: &[&str]) -> Vec<Process> {
     let Ok(entries) = all_processes() else { return Vec::new() };
     let wanted = entries.flatten().filter(|entry| {
         entry.cwd().is_ok_and(|cwd| cwd.starts_with(&dir))
-            && entry.exe().is_ok_and(|exe| runs(&exe, programs))
+            && program(entry).is_some_and(|exe| runs(&exe, programs))
     });
     let pids = wanted.filter_map(|entry| u32::try_from(entry.pid).ok());
     pids.filter(|pid| *pid != std::process::id()).filter_map(Process::find).collect()
+}
+
+/// An emulated process's command line is the emulator, the program, and the program's own command line.
+fn is_emulator(exe: &Path) -> bool {
+    runs(exe, &["qemu-aarch64"])
+}
+
+fn program(entry: &procfs::process::Process) -> Option<PathBuf> {
+    let exe = entry.exe().ok()?;
+    if is_emulator(&exe) { entry.cmdline().ok()?.get(1).map(PathBuf::from) } else { Some(exe) }
 }
 
 fn runs(exe: &Path, programs: &[&str]) -> bool {

@@ -26,7 +26,12 @@ impl Life {
         // SAFETY: the list lives as long as the process. It takes the place of the C library's for this thread, which
         // knows of robust mutexes: Rust has none.
         let result = unsafe { libc::syscall(libc::SYS_set_robust_list, head, bytes) };
-        assert_eq!(result, 0, "the kernel has this call since 2.6.17");
+        // qemu-user lacks it, and then only the lease fences a server. That will do for tests, but not for a release build.
+        let is_emulated = || cfg!(debug_assertions) && crate::sys::errno() == libc::ENOSYS;
+        assert!(
+            result == 0 || is_emulated(),
+            "fencing needs set_robust_list(2), which this kernel or emulator refuses"
+        );
         // SAFETY: takes no argument and cannot fail.
         let thread = unsafe { libc::syscall(libc::SYS_gettid) };
         self.thread.store(u32::try_from(thread).expect("a thread's id"), SeqCst);

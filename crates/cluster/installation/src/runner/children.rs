@@ -30,8 +30,7 @@ pub(crate) struct Children(Mutex<BTreeMap<PathBuf, Entry>>);
 
 /// Whether this is a daemon or a router, rather than a database server or an operator's command.
 pub fn is_service(process: Process) -> bool {
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
-    matches!(line.split(|byte| *byte == 0).nth(1), Some(b"compute" | b"router"))
+    matches!(process.first_argument().as_deref(), Some(b"compute" | b"router"))
 }
 
 impl Children {

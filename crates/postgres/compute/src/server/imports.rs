@@ -44,6 +44,10 @@ pub(super) fn check_running(program: &Path, pid: u32, version: Version) -> anyho
     if program.canonicalize().is_ok_and(|program| program == running) {
         return Ok(());
     }
+    // The emulator hides what it runs.
+    if running.ends_with("qemu-aarch64") {
+        return check_file(program, program, version);
+    }
     check_file(&link, &running, version)
 }
 
