@@ -30,6 +30,7 @@ help:
 	@echo "make build           Build the release binary and the preload library"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
 	@echo "make image           Build the container image for Kubernetes, without a registry"
+	@echo "make release         Build the packages, tarball, image and chart into $(DIST) (SIGNING_KEY=...); test-release checks them"
 	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
 	@echo "make test-full       Run all cases, seeds and suites, or resume that (PARTS=N, ONLY=FILTER)"
@@ -38,6 +39,7 @@ help:
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
 	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.3.0 for one)"
+	@echo "make test-arm        Cross-compile for arm64, and run the tour and the unit tests under emulation"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
@@ -82,7 +84,7 @@ apt_install = \
 
 # For tests only: etcd (tests start their own members; the packaged service stays off), `ip` for network
 # namespaces, nft for packet loss in them, openssl for certificates, libfaketime for clock skew, RUM for generic WAL and systemd-analyze for the unit files.
-FAKETIME := /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
+FAKETIME := /usr/lib/$(shell uname -m)-linux-gnu/faketime/libfaketimeMT.so.1
 .PHONY: install-test-packages install-host-packages
 install-test: install install-test-packages install-host-packages install-minio install-pg18 target/venv/installed
 install-test-packages:
@@ -271,7 +273,7 @@ deb: build
 
 # `cargo install --git` of the last commit.
 .PHONY: test-install
-test-install: install
+test-install: install target/hosts/bookworm.built
 	$(CARGO) test --locked --workspace --test e2e -- --ignored install::full::
 
 # MariaDB's server without its service, and its clients; sysbench only for `make bench ARGS=mysql`.
@@ -299,7 +301,7 @@ install-mariadb-11.8:
 lint ci-tools: lint-shell
 lint-shell:
 	@if ! command -v shellcheck >/dev/null; then $(call apt_install,shellcheck); fi
-	shellcheck tests/shell/install-mariadb
+	shellcheck tests/shell/install-mariadb .cargo/rustc
 
 # MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
 target/mariadb-test/extracted:
@@ -454,7 +456,7 @@ install-ci: install
 FUZZ_FLAGS := -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
   -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
   -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing -Cforce-frame-pointers
-FUZZ_HOST := x86_64-unknown-linux-gnu
+FUZZ_HOST := $(shell uname -m)-unknown-linux-gnu
 # Clippy takes the same options as the build, so that libFuzzer is compiled once.
 FUZZ_CARGO = cd fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" $(CARGO) $(1) --release --locked --target $(FUZZ_HOST)
 
@@ -513,3 +515,5 @@ clean:
 	$(CARGO) clean
 
 include deploy/kubernetes/kubernetes.mk
+include deploy/release/release.mk
+include tests/shell/arm/arm.mk

@@ -65,6 +65,14 @@ impl Installation {
     /// When the package cannot be built.
     pub fn new(hosts: SystemdHosts) -> Result<Installation> {
         let package = build_package(&deploy(), &sixfold_binary().with_file_name(""), hosts.dir())?;
+        Installation::with_package(hosts, package)
+    }
+
+    /// The same with a given package.
+    ///
+    /// # Errors
+    /// When the guide cannot be read.
+    pub fn with_package(hosts: SystemdHosts, package: PathBuf) -> Result<Installation> {
         let guide = fs::read_to_string(deploy().join("../docs/deploy/three-hosts.md"))?;
         Ok(Installation { hosts, guide, package, password: String::new() })
     }

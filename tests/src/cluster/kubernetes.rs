@@ -127,10 +127,22 @@ impl Deref for Nodes {
 impl Nodes {
     /// With an image of the programs in this directory, and what [`Nodes::install`] needs.
     pub fn start(binaries: &Path) -> Result<Nodes> {
-        let mut nodes = Nodes { shell: Shell::new()?, binaries: binaries.canonicalize()? };
+        let nodes = Nodes::without_image(binaries.canonicalize()?)?;
+        nodes.load(env!("CARGO_PKG_VERSION")).map(|()| nodes)
+    }
+
+    /// The same with the compressed image of a release.
+    pub fn start_with_image(image: &Path) -> Result<Nodes> {
+        let nodes = Nodes::without_image(PathBuf::new())?;
+        let archive = format!("{}/image.tar", nodes.dir.path().display());
+        output(nodes.command(r#"gunzip < "$1" > "$2""#).arg(image).arg(&archive))?;
+        nodes.control("load", &archive).map(|_| nodes)
+    }
+
+    fn without_image(binaries: PathBuf) -> Result<Nodes> {
+        let mut nodes = Nodes { shell: Shell::new()?, binaries };
         nodes.control("up", "")?;
         nodes.shell.has_nodes = true;
-        nodes.load(env!("CARGO_PKG_VERSION"))?;
         nodes.sh(r#"openssl rand -hex 32 > "$DIR/master.key"; mkdir -m 777 "$DIR/backup""#)?;
         nodes.prepare().map(|()| nodes)
     }

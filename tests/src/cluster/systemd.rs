@@ -21,6 +21,8 @@ const NETWORK: [(&str, &str); 5] = [
     ("host4", "10.0.0.4"),
     (CLIENTS, "10.0.0.9"),
 ];
+/// Where every host mounts [`SystemdHosts::shared`].
+pub const SHARED: &str = "/mnt/shared";
 const CLIENTS: &str = "clients";
 /// Beginning of the names of a test's cgroup and directory; its process id follows.
 const PREFIX: &str = "sixfold-test-";
@@ -133,6 +135,7 @@ impl SystemdHosts {
         let dir = images.join(name);
         fs::create_dir(&dir)?;
         let mut hosts = SystemdHosts { network, image, dir, cgroup, running: BTreeMap::new() };
+        output(Command::new("install").arg("-d").arg(hosts.shared()))?;
         (1..=3).try_for_each(|host| hosts.format_disk(host))?;
         hosts.boot(&[1, 2, 3])?;
         Ok(Some(hosts))
@@ -142,6 +145,12 @@ impl SystemdHosts {
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// A directory that all hosts see, as on a network file system.
+    #[must_use]
+    pub fn shared(&self) -> PathBuf {
+        self.dir.join("shared")
     }
 
     /// A host's root directory.
@@ -190,6 +199,7 @@ impl SystemdHosts {
             boot.arg(self.disk(host))
                 .arg(self.network.path(&name))
                 .arg(cgroup)
+                .arg(format!("{}:{SHARED}", self.shared().display()))
                 .env_remove("TMPDIR");
             boot.stdin(Stdio::null()).stderr(console.try_clone()?).stdout(console);
             self.running.insert(host, boot.spawn()?);

@@ -9,9 +9,12 @@ mod full {
     use anyhow::{Context as _, Result, ensure};
     use serde_json::Value;
     use tests::Namespaces;
+    use tests::cluster::systemd::Debian;
     use tests::cluster::{PATIENCE, free_port_pair, open_to_everyone, signal, sixfold_binary};
     use tests::hosts::deploy;
     use tests::tools::pg_bin;
+
+    use crate::systemd::release::check_tour;
 
     const HOSTS: [(&str, &str); 4] = [
         ("host1", "10.0.0.1"),
@@ -104,7 +107,7 @@ mod full {
     /// It builds the last commit, not the working tree. With `CARGO_TARGET_DIR`, it reuses the dependencies there.
     #[test]
     #[ignore = "builds everything again; `make test-install` runs it"]
-    fn an_install_from_git_runs_pgbench() -> Result<()> {
+    fn an_install_from_git_runs_pgbench_and_the_tour() -> Result<()> {
         let (dir, repository) = (scratch()?, deploy().join("..").canonicalize()?);
         let head = run(Command::new("git").args(["rev-parse", "HEAD"]).current_dir(&repository))?;
         let mut install = Command::new(env!("CARGO"));
@@ -114,7 +117,9 @@ mod full {
             install.env("CARGO_TARGET_DIR", repository.join(target));
         }
         run(install.arg("--root").arg(dir.path()).current_dir(dir.path()))?;
-        runs_pgbench(&dir.path().join("bin/sixfold"), dir.path())
+        let program = dir.path().join("bin/sixfold");
+        runs_pgbench(&program, dir.path())?;
+        check_tour(Debian::Bookworm, &program, "install sixfold /usr/local/bin")
     }
 
     /// The ends of the hosts' logs.

@@ -26,6 +26,7 @@ const SUITES: &[&str] = &[
     "make release-0.3.0",
     "make test-upgrade",
     "make test-install",
+    "make test-arm",
     "make test-drivers",
     "make test-kubernetes ARGS=helm",
     "make test-kubernetes ARGS=gitops",

@@ -4,14 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use tests::cluster::PATIENCE;
-use tests::cluster::installation::{Installation, build_package};
+use tests::cluster::installation::Installation;
 use tests::cluster::systemd::{Debian, eventually};
 
 use super::{check_handover, hosts, set_up};
-use crate::upgrade::Release;
 
 /// Waits until every host is up and has nothing left to upgrade.
-fn wait_for_hosts(installation: &Installation, count: usize) -> Result<()> {
+pub(super) fn wait_for_hosts(installation: &Installation, count: usize) -> Result<()> {
     eventually(|| {
         let listed = installation.json(2, "host list")?;
         let all = listed["hosts"].as_array().context("hosts")?;
@@ -188,8 +187,10 @@ fn set_clocks(installation: &Installation, seconds: i64) -> Result<()> {
 
 /// Sets the installation up nearly a year ago. Returns when its first certificates will have expired, for etcd too.
 fn set_up_a_year_ago(installation: &mut Installation) -> Result<Instant> {
-    let variables = "LD_PRELOAD=/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 \
-                     FAKETIME_TIMESTAMP_FILE=/etc/clock FAKETIME_CACHE_DURATION=1 DONT_FAKE_MONOTONIC=1";
+    let variables = format!(
+        "LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE=/etc/clock FAKETIME_CACHE_DURATION=1 DONT_FAKE_MONOTONIC=1",
+        tests::faults::clocks::LIBRARY
+    );
     set_clocks(installation, REALLY_VALID.as_secs().cast_signed() - 365 * 86_400)?;
     for host in 1..=3 {
         let script = format!(
@@ -231,66 +232,5 @@ fn certificates_are_renewed_before_they_expire_and_after_a_year_switched_off() -
         installation.hosts.cut(&[1])?;
         ledger.wait_for_progress(20, PATIENCE)?;
         eventually(|| installation.json(3, "cluster modify main --set work_mem=4MB")).map(drop)
-    })
-}
-
-#[test]
-#[ignore = "needs the release's binaries; `make test-upgrade` runs it"]
-fn with_release_package_installed_one_command_upgrades_sixfold_and_then_postgresql() -> Result<()> {
-    Release::for_each_built(upgrade_package_of)
-}
-
-fn upgrade_package_of(release: Release) -> Result<()> {
-    let (source, binaries) = (release.source()?, release.binaries()?);
-    let Some(mut installation) = hosts(Debian::Bookworm)? else { return Ok(()) };
-    let released = build_package(&source.join("deploy"), &binaries, installation.hosts.dir())?;
-    let current = installation.use_package(released);
-    let mut guide = "docs/deploy/three-hosts.md";
-    if release == Release::V0_2 {
-        guide = "docs/deployment.md";
-        // That release's nodes cannot start below the directory that its `init` creates.
-        (1..=3).try_for_each(|host| {
-            installation.hosts.on(host, "mkdir -m 755 /var/lib/sixfold").map(drop)
-        })?;
-    }
-    installation.guide = std::fs::read_to_string(source.join(guide))?;
-    set_up(&mut installation, "")?;
-    installation.use_package(current);
-    installation.under_ledger(None, |installation, _| {
-        let guide = std::mem::replace(
-            &mut installation.guide,
-            include_str!("../../../../docs/operate/upgrading.md").to_owned(),
-        );
-        installation.guide =
-            installation.guide.replacen("\nsixfold upgrade", "\nsixfold upgrade --dry-run #", 1);
-        let printed = installation.follow("Upgrade an installation")?;
-        ensure!(
-            printed.contains("node-host2-1") && printed.contains("instance main-3"),
-            "{printed}"
-        );
-        installation.guide = guide;
-
-        // Killed half-way, and continued on another host.
-        let interrupted =
-            "sixfold upgrade 2> progress & until grep -q 'host2: restarting node' progress; do
-            kill -0 $!; sleep 0.1; done; kill -9 $!";
-        installation.hosts.on(1, interrupted)?;
-        installation.hosts.on(3, "sixfold upgrade")?;
-        wait_for_hosts(installation, 3)?;
-        let old = "ls -l /proc/*/exe 2> /dev/null | grep deleted || true";
-        for host in 1..=3 {
-            let old = installation.hosts.on(host, old)?;
-            ensure!(old.is_empty(), "host{host} still runs:\n{old}");
-        }
-
-        // As the package manager installs a minor release: by renaming.
-        let replace = "cd /usr/lib/postgresql/*/bin; cp -p postgres new; mv new postgres";
-        (1..=3).try_for_each(|host| installation.hosts.on(host, replace).map(drop))?;
-        let restarted = &installation.json(2, "upgrade")?["restarted"];
-        let expected = serde_json::json!({
-            "host1": ["instance main-1"], "host2": ["instance main-2"], "host3": ["instance main-3"]
-        });
-        ensure!(*restarted == expected, "{restarted:#}");
-        wait_for_hosts(installation, 3)
     })
 }

@@ -1,6 +1,8 @@
 //! The package on three Debian hosts under real systemd, set up by the commands of `docs/deploy/three-hosts.md`.
 
 mod full;
+pub(crate) mod release;
+mod upgrade;
 
 use anyhow::{Result, ensure};
 use tests::cluster::installation::Installation;
