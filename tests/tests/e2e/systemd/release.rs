@@ -51,13 +51,14 @@ fn the_checksums_cover_every_file_and_the_symbols_match_the_programs() -> Result
         diff <(ls | grep -v ^SHA256SUMS | sort) <(cut -c 67- SHA256SUMS | sort)
         tar -xf *64.tar.gz -C "$DIR" --strip-components=1
         tar -xf *-symbols.tar.xz -C "$DIR"
+        [ -z "$(find "$DIR" -xtype l)" ]
         grep '^uplot ' "$DIR/THIRD-PARTY-NOTICES.txt"
         grep pkg:deb/debian/postgresql-17@ *.cdx.json
         for file in "$DIR"/bin/*; do
             if readelf --sections "$file" | grep debug_line; then exit 1; fi
             id=$(readelf --notes "$file" | sed -n 's/.*Build ID: //p')
             symbols=$DIR/.build-id/${id:0:2}/${id:2}.debug
-            if grep -lF /registry/src/ "$file" "$symbols"; then exit 1; fi
+            if grep -lF -e cargo/registry/src/ "$file" "$symbols"; then exit 1; fi
             nm --demangle "$file" | awk '/ [tT] sixfold/ && found++ < 20 { print $1 }' |
                 addr2line --inlines --exe "$symbols" | grep '^/sixfold/crates/.*\.rs:[1-9]'
         done"#;
