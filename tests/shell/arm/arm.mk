@@ -31,8 +31,9 @@ test-arm: test-arm-tour test-arm-units
 test-arm-tour: build-arm
 	ARM_PATH=$(ARM_DIR)/build/$(ARM)/debug $(ARM_RUN) tests/shell/run-tour README.md
 	ARM_PATH=$(ARM_DIR)/build/$(ARM)/debug $(ARM_RUN) tests/shell/arm/try-mariadb
+# The emulator ignores MADV_POPULATE_WRITE, and has no robust futexes.
 test-arm-units: install-arm
-	$(call ARM_CARGO,test) --lib --bins --no-fail-fast -- $(ARGS)
+	$(call ARM_CARGO,test) --lib --bins --no-fail-fast -- --skip a_page_that_would_fault --skip answers_end_with_the_driver $(ARGS)
 
 lint ci-tools: lint-arm-shell
 lint-arm-shell: lint-shell
