@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, RootCertStore,
     SignatureScheme,
 };
 
@@ -27,6 +27,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     let cheapest = cipher_suite::TLS13_AES_128_GCM_SHA256.suite();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != cheapest);
+    // The default, P-384, is by far the slowest, and nodes shake hands on the thread that commits.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     Arc::new(provider)
 }
 
