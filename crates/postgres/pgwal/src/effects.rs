@@ -295,6 +295,7 @@ impl Effects {
 
     /// Whether the record changes nothing besides its block references.
     #[must_use]
+    #[inline]
     pub fn is_plain(&self) -> bool {
         self.vm_clear.is_empty()
             && self.slru.is_empty()

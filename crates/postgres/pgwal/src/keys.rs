@@ -46,6 +46,7 @@ pub enum Fork {
 impl Fork {
     /// The fork with this number.
     #[must_use]
+    #[inline]
     pub fn from_number(number: u8) -> Option<Fork> {
         [Fork::Main, Fork::Fsm, Fork::Vm, Fork::Init].into_iter().find(|fork| *fork as u8 == number)
     }
@@ -178,6 +179,7 @@ fn raw(kind: u8, tablespace: u32, database: u32, relation: u32, fork: u8, block:
 impl Key {
     /// The key's bytes.
     #[must_use]
+    #[inline]
     pub fn encode(self) -> PageKey {
         let of = |kind: Kind, rel: Rel, fork: u8, block: u32| {
             raw(kind as u8, rel.tablespace, rel.database, rel.relation, fork, block)
@@ -205,6 +207,7 @@ impl Key {
 
     /// The key that these bytes name; `None` when no key has them.
     #[must_use]
+    #[inline]
     pub fn decode(key: &PageKey) -> Option<Key> {
         let word = |at: usize| {
             let mut bytes = [0; 4];

@@ -22,6 +22,7 @@ pub trait Source: Clone + Default + Deref<Target = [u8]> {
 }
 
 impl Source for Bytes {
+    #[inline]
     fn part(&self, range: Range<usize>) -> Bytes {
         self.slice(range)
     }
@@ -32,6 +33,7 @@ impl Source for Bytes {
 }
 
 impl Source for &[u8] {
+    #[inline]
     fn part(&self, range: Range<usize>) -> Self {
         &self[range]
     }

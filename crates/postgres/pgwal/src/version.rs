@@ -180,6 +180,7 @@ impl Version {
 
     /// As [`op::identify`], for this version.
     #[must_use]
+    #[inline]
     pub fn identify(self, rmid: u8, info: u8) -> Option<u8> {
         let kind = info & 0xf0;
         op::identify(rmid, info).or_else(|| self.changed_kind(rmid, kind).map(|_| kind))
@@ -224,6 +225,7 @@ pub(crate) const NO_TAG: [u8; 2] = [0; 2];
 impl Dialect {
     /// The dialect of the record with these bytes; `None` if its tag is unknown.
     #[must_use]
+    #[inline]
     pub fn of(record: &[u8]) -> Option<Dialect> {
         let [major, flags] = tag_of(record);
         let version = match major {

@@ -104,6 +104,7 @@ impl<'a> HeapTuple<'a> {
     }
 
     /// Sets `t_xmax`.
+    #[inline]
     pub fn set_xmax(&mut self, xid: u32) -> Res<()> {
         self.set(4, &xid.to_le_bytes())
     }

@@ -99,6 +99,7 @@ impl Page<'_> {
     }
 
     /// Overwrites the line pointer with this number.
+    #[inline]
     pub fn set_line(&mut self, number: u16, line: ItemId) -> Res<()> {
         ensure!(
             (1..=self.item_count()).contains(&number),
@@ -109,6 +110,7 @@ impl Page<'_> {
     }
 
     /// The line pointer with this number, which must have an item within the page.
+    #[inline]
     pub fn stored_line(&self, number: u16) -> Res<ItemId> {
         let line = self.line(number)?;
         ensure!(line.has_storage(), "item {number} is not stored (flags {})", line.flags);
