@@ -57,7 +57,11 @@ pub(crate) fn steps(
     move |phase, done, total| {
         ensure!(!progress.is_cancelled(), "interrupted");
         if last.0 != phase || last.1.elapsed() >= STEP_REPORT_EVERY {
-            progress.say(&format!("{phase}: {done} of {total}"));
+            // A short phase has no second line, and "0 of 6" would look like its result.
+            progress.say(&match done {
+                0 if last.0 != phase => format!("{phase}: {total} to do"),
+                _ => format!("{phase}: {done} of {total}"),
+            });
             last = (phase, Instant::now());
         }
         Ok(())

@@ -29,6 +29,16 @@ pub fn format(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
+/// Like [`format()`], but whole days read `35d`, not `1month 4days 13h 26m 24s`.
+#[doc(hidden)]
+#[must_use]
+pub fn in_days(duration: Duration) -> String {
+    match duration.as_secs() / 86_400 {
+        days if days == 0 || duration != Duration::from_secs(days * 86_400) => format(duration),
+        days => format!("{days}d"),
+    }
+}
+
 fn parse(text: &str, bare: fn(u64) -> Duration, bare_unit: &str) -> Result<Duration, String> {
     let invalid = || {
         let text = quoted(text);

@@ -7,3 +7,8 @@ pub(crate) mod credentials;
 pub(crate) mod holds;
 pub(crate) mod member;
 mod spawn;
+
+/// `1 process`, or `2 processes`.
+pub(crate) fn process_count(count: usize) -> String {
+    format!("{count} process{}", if count == 1 { "" } else { "es" })
+}

@@ -14,8 +14,8 @@ use crate::directory::layout::Layout;
 use crate::directory::names::{CONTROL, MAIN_VOLUME};
 use crate::directory::regions::target;
 use crate::directory::saved::Saved;
-use crate::members::holds;
 use crate::members::member::{self, Member, Role, all, find};
+use crate::members::{holds, process_count};
 
 /// Stands for whoever writes.
 const PRIMARY: &str = "primary";
@@ -72,7 +72,8 @@ fn kill_member(
         Fault::Cont => (None, signal_all(Signal::CONT, look)?),
         Fault::Term => (Some(STOPPED_WITHIN), terminate(&member, layout)?),
     };
-    sent(&format!("sent {} to {name} ({count} processes)", format!("{signal:?}").to_uppercase()));
+    let count = process_count(count);
+    sent(&format!("sent {} to {name} ({count})", format!("{signal:?}").to_uppercase()));
     // A process's other threads work on until the one that takes the signal has had a processor.
     let running = || look().into_iter().filter(|process| !process.is_stopped()).collect();
     if matches!(signal, Fault::Stop) && !wait_gone(KILLED_WITHIN, running) {
@@ -115,10 +116,8 @@ fn kill_region(layout: &Layout, signal: Fault, sent: impl FnOnce(&str)) -> anyho
             signal_all(Signal::TERM, look)?
         }
     };
-    sent(&format!(
-        "sent {} to region {region} ({count} processes)",
-        format!("{signal:?}").to_uppercase()
-    ));
+    let count = process_count(count);
+    sent(&format!("sent {} to region {region} ({count})", format!("{signal:?}").to_uppercase()));
     if matches!(signal, Fault::Kill | Fault::Term) && !wait_gone(STOPPED_WITHIN, look) {
         bail!("region {region} did not exit; see the logs in {}", layout.logs().display());
     }

@@ -16,8 +16,8 @@ use crate::directory::layout::Layout;
 use crate::directory::names::{AGENT, CONTROL, HOST};
 use crate::directory::regions::target;
 use crate::directory::saved::Saved;
-use crate::members::holds;
 use crate::members::member::{self, Member, Role, all, find, log_tail};
+use crate::members::{holds, process_count};
 use crate::supervisor::request::{Request, ask};
 
 const READY_WITHIN: Duration = Duration::from_secs(300);
@@ -92,7 +92,7 @@ fn start_region(layout: &Layout, waits: bool) -> anyhow::Result<String> {
     for router in down.iter().filter(|member| member.role == Role::Router) {
         wait_for_agent(layout, router, &pid_text(layout, &router.name), waits)?;
     }
-    Ok(format!("started region {region} ({} processes)", down.len()))
+    Ok(format!("started region {region} ({})", process_count(down.len())))
 }
 
 /// Changes whenever a process is started.

@@ -13,7 +13,7 @@ use system::say;
 use super::parent::Supervisor;
 use crate::directory::layout::Layout;
 use crate::directory::saved::Saved;
-use crate::members::{holds, member};
+use crate::members::{holds, member, process_count};
 
 /// Makes this the directory's only `dev up` (rule V2).
 pub(crate) fn lock(layout: &Layout) -> anyhow::Result<File> {
@@ -42,7 +42,7 @@ pub(crate) fn end_strays(layout: &Layout, saved: &Saved) -> anyhow::Result<()> {
     let look = || member::processes(layout, &members);
     let count = signal_all(Signal::KILL, look)?;
     if count > 0 {
-        say(&format!("killed {count} processes left over from an earlier run"));
+        say(&format!("killed {} left over from an earlier run", process_count(count)));
         if !wait_gone(Duration::from_secs(10), look) {
             bail!("processes from an earlier run did not exit; check `ps`, then try again");
         }

@@ -38,6 +38,10 @@ fn text(report: &Report) -> String {
         report.checkpoint,
         plural(u64::from(report.rounds), "round"),
     );
+    if counts.main.not_held > counts.main.compared {
+        out += "  Most pages were not compared, since the writer has not cached them. Read the tables and run this \
+                again, or check the copies in storage with `sixfold segment verify`.\n";
+    }
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
     let lines = [
@@ -142,5 +146,10 @@ mod tests {
             "fork": "main", "block": 7, "how": "byte 9", "version": "0/900",
         });
         assert_eq!(json["differences"][0], expected);
+
+        assert!(!text.contains("Most pages"), "{text}");
+        let mut cold = Report { outcome: Outcome::Same, differences: vec![], ..report };
+        (cold.counts.main.compared, cold.counts.main.not_held) = (2, 2364);
+        assert!(super::text(&cold).contains("Most pages were not compared"));
     }
 }

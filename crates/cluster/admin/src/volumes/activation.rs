@@ -60,7 +60,7 @@ pub fn copy_note(control: &Client, volume: &VolumeInfo) -> String {
         return inactive_note(control, volume);
     }
     format!(
-        "\nIf it has subscriptions, scheduled jobs or other background workers, it is inactive: they are held until \
+        "\nAny subscriptions, scheduled jobs and other background workers of the copy stay stopped until \
          `sixfold volume activate {}`.",
         volume.name
     )

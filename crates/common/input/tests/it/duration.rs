@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use input::duration::{LONGEST, milliseconds, seconds};
+use input::duration::{LONGEST, in_days, milliseconds, seconds};
 
 #[test]
 fn a_bare_number_is_in_the_options_unit() {
@@ -39,4 +39,11 @@ fn what_could_be_misread_is_refused() {
     }
     assert!(seconds("5M").is_err_and(|why| why.contains("ambiguous")));
     assert!(seconds("18446744073709551615s 1000ms").is_err());
+}
+
+#[test]
+fn a_retention_is_shown_as_it_is_typed() {
+    for text in ["0s", "12h", "1d", "35d", "400d"] {
+        assert_eq!(seconds(text).map(in_days).as_deref(), Ok(text));
+    }
 }

@@ -23,7 +23,7 @@ pub(super) fn run(args: &EnableArgs) -> anyhow::Result<()> {
         return print_result(&format!("{enabled:#}"));
     }
     let mut text =
-        format!("backups go to {location}, and are kept for {}\n", duration::format(retention));
+        format!("backups go to {location}, and are kept for {}\n", duration::in_days(retention));
     text.extend(
         volumes.iter().map(|(name, time)| format!("volume {name} is restorable up to {time}\n")),
     );

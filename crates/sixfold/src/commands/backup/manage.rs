@@ -18,7 +18,7 @@ pub(super) fn retention(args: &RetentionArgs) -> anyhow::Result<()> {
         None => backups::retention(&control, &args.volume)?,
     };
     print_either(args.to.json, &json!({ "retention": report }), || {
-        let period = duration::format(Duration::from_secs(report.seconds));
+        let period = duration::in_days(Duration::from_secs(report.seconds));
         let origin = if report.is_default { ", the installation's default" } else { "" };
         format!("the backup of {} is kept for {period}{origin}", report.name)
     })

@@ -92,7 +92,7 @@ pub(super) fn cluster(
         )
     }));
     let own = retention.filter(|of| !of.is_default).map(|of| Duration::from_secs(of.seconds));
-    facts.extend(own.map(|period| format!("backup kept for {}", input::duration::format(period))));
+    facts.extend(own.map(|period| format!("backup kept for {}", input::duration::in_days(period))));
     let mut out = format!("cluster {}: {}\n", cluster.name, facts.join(", "));
     out.extend(cluster.parameters.iter().map(|(name, value)| format!("  {name} = {value}\n")));
     for instance in &cluster.instances {
