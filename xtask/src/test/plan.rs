@@ -10,18 +10,12 @@ use serde_json::Value;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
 const LONGEST: &[&str] = &[
+    "e2e::kubernetes",
     "e2e::operations",
-    "oracle",
-    "e2e::global",
-    "e2e::backup",
-    "e2e::failover",
-    "e2e::members",
     "e2e::upgrade",
-    "e2e::corruption",
-    "e2e::encryption",
-    "e2e::crashes",
-    "e2e::nodes",
-    "e2e::clones",
+    "e2e::mysql",
+    "oracle",
+    "e2e::systemd",
 ];
 /// The list of the tests that only a full run includes.
 const FULL_ONLY: &str = "tests/full-only.txt";
