@@ -4,7 +4,9 @@
 //! A command locks its directory for as long as it runs. One of an earlier release may not, so a directory in which a
 //! server works also stays.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use registry::NameSuffix;
@@ -37,19 +39,49 @@ fn is_temporary(name: &str) -> bool {
 }
 
 fn remove(dir: &Path) -> bool {
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(lock) = rustix::fs::open(dir, flags, Mode::empty()).map(File::from) else {
+    let has_server = || !working_in(dir, INSTANCE_PROGRAMS).is_empty();
+    // Also before locking, since a lock beside a server tells other commands that its command is alive.
+    if has_server() {
         return false;
-    };
+    }
+    let Ok(Some(_lock)) = try_lock(dir) else { return false };
     // Any user can make such a directory, so nothing in it is read and no link is followed.
-    lock.try_lock().is_ok()
-        && working_in(dir, INSTANCE_PROGRAMS).is_empty()
-        && fs::remove_dir_all(dir).is_ok()
+    !has_server() && fs::remove_dir_all(dir).is_ok()
+}
+
+/// The right to use or delete the directory; `None` if another process has it, or has just deleted it.
+pub(crate) fn try_lock(dir: &Path) -> io::Result<Option<File>> {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::open(dir, flags, Mode::empty()).map_err(io::Error::from);
+    match opened.and_then(|opened| try_lock_opened(opened.into(), dir)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        locked => locked,
+    }
+}
+
+fn try_lock_opened(opened: File, dir: &Path) -> io::Result<Option<File>> {
+    match opened.try_lock() {
+        Err(TryLockError::WouldBlock) => return Ok(None),
+        locked => locked?,
+    }
+    Ok((opened.metadata()?.ino() == fs::symlink_metadata(dir)?.ino()).then_some(opened))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deleted_directory_gives_no_right_to_its_successor() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let earlier = File::open(&dir)?;
+        fs::remove_dir(&dir)?;
+        assert!(try_lock(dir.path())?.is_none());
+        fs::create_dir(&dir)?;
+        assert!(try_lock_opened(earlier, dir.path())?.is_none());
+        assert!(try_lock(dir.path())?.is_some());
+        Ok(())
+    }
 
     #[test]
     fn only_our_directories_go_and_only_when_no_command_has_them() {

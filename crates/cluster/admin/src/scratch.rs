@@ -2,9 +2,10 @@
 //! and its cache removed, when dropped.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,13 +16,14 @@ use compute::server::directories::remove_instance;
 use engine::ScratchServer;
 use registry::{Client, VolumeInfo};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use system::privileges::{User, is_root};
 use system::processes::{INSTANCE_PROGRAMS, wait_gone, working_in};
 
-use crate::Progress;
 use crate::engines::EngineRef;
+use crate::progress::wait_for;
 use crate::volumes::has_ready_writer;
+use crate::{Progress, abandoned};
 
 const LOG_LINES: usize = 15;
 const READY_WITHIN: Duration = Duration::from_secs(300);
@@ -81,6 +83,29 @@ pub(crate) fn wait_for_abandoned(dir: &Path, progress: &dyn Progress) {
     }
 }
 
+/// Creates the directory, in place of an abandoned one. Whoever has locked that may be about to delete it by its name.
+fn create_locked(dir: &Path, progress: &dyn Progress) -> anyhow::Result<File> {
+    let mut created = None;
+    wait_for(2 * STOPS_WITHIN, progress, || {
+        wait_for_abandoned(dir, progress);
+        ensure!(!progress.is_cancelled(), "interrupted");
+        // volatile: a temporary directory, which a crash leaves to be deleted
+        let is_new = match fs::DirBuilder::new().mode(0o700).create(dir) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => false,
+            result => result.map(|()| true)?,
+        };
+        match abandoned::try_lock(dir)? {
+            Some(lock) if is_new && lock.metadata()?.uid() == geteuid().as_raw() => {
+                created = Some(lock);
+            }
+            Some(_lock) => remove_instance(dir)?,
+            None => {}
+        }
+        Ok(created.is_none().then(|| format!("another process uses {}", dir.display())))
+    })?;
+    Ok(created.expect("the wait has ended"))
+}
+
 /// A free port, and a socket that keeps outgoing connections from getting it. A server can still listen there.
 fn reserve_port() -> anyhow::Result<(u16, OwnedFd)> {
     let socket =
@@ -130,19 +155,15 @@ impl<'a> Scratch<'a> {
         let name = format!("verify-{:08x}", volume.id.0 >> 96);
         let instance = options.directory(volume)?;
         let cannot = || cannot_create(instance.parent().unwrap_or(&instance));
-        wait_for_abandoned(&instance, progress);
-        remove_instance(&instance).ok();
         let (port, reservation) = reserve_port().context("cannot find a free port on 127.0.0.1")?;
-        // volatile: a temporary directory, which a crash leaves to be deleted
-        fs::DirBuilder::new().mode(0o700).create(&instance).with_context(cannot)?;
-        let lock = File::open(&instance).and_then(|dir| dir.lock().map(|()| dir));
+        let lock = create_locked(&instance, progress).with_context(cannot)?;
         let mut scratch = Scratch {
             progress,
             dir: instance.clone(),
             port,
             superuser: options.superuser.clone(),
             daemon: None,
-            _lock: lock.with_context(cannot)?,
+            _lock: lock,
             _reservation: reservation,
         };
         let (dir, log) = (&scratch.dir, scratch.log());
@@ -215,10 +236,33 @@ impl Drop for Scratch<'_> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::sync::Mutex;
 
     use rustix::io::Errno;
 
     use super::*;
+
+    /// Has locked a directory, and lets go when it hears of a wait.
+    struct Holder(Mutex<Option<File>>, PathBuf);
+
+    impl Progress for Holder {
+        fn say(&self, line: &str) {
+            assert!(line.contains("another process uses"), "{line}");
+            let lock = self.0.lock().expect("no panic").take();
+            assert!(lock.is_none() || self.1.exists());
+        }
+    }
+
+    #[test]
+    fn a_directory_is_replaced_only_when_its_holder_has_let_go() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let holder = Holder(Mutex::new(abandoned::try_lock(dir.path())?), dir.path().join("old"));
+        fs::write(&holder.1, "")?;
+        let _lock = create_locked(dir.path(), &holder)?;
+        assert!(holder.0.lock().expect("no panic").is_none(), "it has not waited");
+        assert!(!holder.1.exists() && abandoned::try_lock(dir.path())?.is_none());
+        Ok(())
+    }
 
     #[test]
     fn a_reserved_port_is_in_use_for_clients_and_free_for_a_server() -> anyhow::Result<()> {
