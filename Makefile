@@ -419,7 +419,8 @@ REPORT ?= target/soak.md
 soak: install build
 	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT) $(ARGS)
 
-bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup bandwidth,$(ARGS)),install-bench)
+bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup bandwidth,$(ARGS)),install-bench) \
+  $(if $(filter blue-green,$(ARGS)),install-pg18 install-proxies)
 	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
 
 # The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.
