@@ -9,14 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
-const LONGEST: &[&str] = &[
-    "e2e::kubernetes",
-    "e2e::operations",
-    "e2e::upgrade",
-    "e2e::mysql",
-    "oracle",
-    "e2e::systemd",
-];
+const LONGEST: &[&str] =
+    &["e2e::kubernetes", "e2e::operations", "e2e::upgrade", "e2e::mysql", "oracle", "e2e::systemd"];
 /// The list of the tests that only a full run includes.
 const FULL_ONLY: &str = "tests/full-only.txt";
 /// The name of the job that runs the examples in documentation.
