@@ -167,6 +167,7 @@ impl<'a> Scratch<'a> {
             _reservation: reservation,
         };
         let (dir, log) = (&scratch.dir, scratch.log());
+        // volatile: the log of a temporary instance
         let output = File::create(&log).with_context(cannot)?;
         if is_root() {
             User::find("postgres")?.own(dir)?;
