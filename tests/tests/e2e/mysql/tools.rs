@@ -77,6 +77,7 @@ impl Stock {
             Command::new(base.join("bin/mariadb-install-db"))
                 .args(options)
                 .arg(format!("--basedir={}", base.display()))
+                .arg(format!("--tmpdir={}", data.display()))
                 .arg(format!("--datadir={}", data.display())),
         )?;
         Stock::start(server, data)
@@ -96,6 +97,8 @@ impl Stock {
             .args([format!("--port={port}"), format!("--server-id={port}")])
             .arg("--basedir")
             .arg(server.ancestors().nth(2).context("a prefix")?)
+            // A server that starts deletes all temporary tables there, which crashes the one that has just made one.
+            .arg(format!("--tmpdir={}", data.display()))
             .arg("--datadir")
             .arg(data)
             .spawn()?;

@@ -35,6 +35,7 @@ fn run(program: &Path, data: &Path, sql: &str) {
         .args([
             format!("--basedir={}", program.ancestors().nth(2).expect("a prefix").display()),
             format!("--datadir={}", data.display()),
+            format!("--tmpdir={}", data.display()),
             format!("--innodb-log-file-size={LOG_BYTES}"),
         ])
         .stdin(Stdio::piped())
