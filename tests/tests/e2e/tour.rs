@@ -95,6 +95,11 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
     for line in tour.lines() {
         ensure!(read.contains(line), "the shell never read `{line}`:\n{read}");
     }
+    for said in
+        ["create copy --existing-volume`", "create test --existing-volume`", "7d by default"]
+    {
+        ensure!(printed.contains(said), "nothing said `{said}`:\n{printed}");
+    }
     let counts = printed.lines().filter(|line| line.trim() == "1000").count();
     ensure!(counts == 2, "the reader endpoint and the copy should have 1000 rows:\n{printed}");
     eventually(|| {

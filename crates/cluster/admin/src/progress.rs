@@ -59,7 +59,7 @@ pub(crate) fn steps(
         if last.0 != phase || last.1.elapsed() >= STEP_REPORT_EVERY {
             // A short phase has no second line, and "0 of 6" would look like its result.
             progress.say(&match done {
-                0 if last.0 != phase => format!("{phase}: {total} to do"),
+                0 if last.0 != phase => phase.to_owned(),
                 _ => format!("{phase}: {done} of {total}"),
             });
             last = (phase, Instant::now());

@@ -39,8 +39,8 @@ fn text(report: &Report) -> String {
         plural(u64::from(report.rounds), "round"),
     );
     if counts.main.not_held > counts.main.compared {
-        out += "  Most pages were not compared, since the writer has not cached them. Read the tables and run this \
-                again, or check the copies in storage with `sixfold segment verify`.\n";
+        out += "  Most pages were not compared, since the writer has not cached them; those of unused databases never are. \
+                To include a table, read it first. `sixfold segment verify` checks the checksums of all pages.\n";
     }
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
@@ -53,7 +53,10 @@ fn text(report: &Report) -> String {
         ("relation maps", counts.relation_maps.to_string()),
         (
             "directories",
-            format!("{} databases, {} tablespaces", counts.databases, counts.tablespaces),
+            format!(
+                "{} of databases and shared catalogs, {} of tablespaces",
+                counts.databases, counts.tablespaces
+            ),
         ),
         ("prepared", plural(counts.prepared_transactions, "transaction")),
         (

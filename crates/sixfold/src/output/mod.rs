@@ -25,3 +25,8 @@ pub(crate) fn print_result(text: &str) -> anyhow::Result<()> {
         written => written.context("cannot write to standard output"),
     }
 }
+
+/// The next step for a new volume.
+pub(crate) fn serve_advice(volume: &str) -> String {
+    format!("Serve it with `sixfold cluster create {volume} --existing-volume`.")
+}

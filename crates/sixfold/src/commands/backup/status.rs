@@ -25,7 +25,9 @@ pub(super) fn run(args: &StatusArgs) -> anyhow::Result<()> {
 
 fn text(report: &Report) -> String {
     let period = |seconds| duration::in_days(Duration::from_secs(seconds));
-    let kept = report.retention_seconds.map(|seconds| format!(", kept for {}", period(seconds)));
+    let kept = report
+        .retention_seconds
+        .map(|seconds| format!(", kept for {} by default", period(seconds)));
     let mut lines = vec![format!("backups in {}{}", report.url, kept.unwrap_or_default())];
     lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
     if report.volumes.is_empty() && report.errors.is_empty() {

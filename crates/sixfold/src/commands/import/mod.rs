@@ -152,9 +152,7 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
             "Serve it with `sixfold dev serve {name} --port PORT --dir {}`.",
             layout.shell_word()
         ),
-        (None, None) if previous.is_none() => {
-            format!("Serve it with `sixfold cluster create {name} --existing-volume`.")
-        }
+        (None, None) if previous.is_none() => crate::output::serve_advice(name),
         (None, _) => String::new(),
     };
     text += &admin::volumes::copy_note(&context.control, volume);

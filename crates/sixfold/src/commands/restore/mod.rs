@@ -28,7 +28,8 @@ pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let Restored { planned, volume, is_lazy } =
         restored.context("another process has finished the restore")?;
     if !args.source.json {
-        let note = admin::volumes::copy_note(&control, &volume)
+        let note = format!("\n{}", crate::output::serve_advice(&volume.name))
+            + &admin::volumes::copy_note(&control, &volume)
             + &admin::settings::left_out_note(&control, &volume);
         return print_result(&(planned.summary(&volume.name) + &note));
     }

@@ -23,7 +23,10 @@ pub(super) fn run(args: &CloneArgs) -> anyhow::Result<()> {
     outcome?;
     let cloned = cloned.context("another process has finished the clone")?;
     let (volume, files) = (&cloned.volume, Files::of(&cloned.volume)?);
-    let note = note + &admin::volumes::copy_note(&control, volume);
+    let note = note
+        + "\n"
+        + &crate::output::serve_advice(&volume.name)
+        + &admin::volumes::copy_note(&control, volume);
     let missing: Vec<String> = cloned.missing.iter().map(ToString::to_string).collect();
     let json = json!({ "cloned": {
         "name": volume.name,
