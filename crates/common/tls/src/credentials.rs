@@ -96,7 +96,7 @@ impl Snapshot {
             }
         }
         let configure = || {
-            let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            let mut client = ClientConfig::builder_with_provider(trust::client_provider())
                 .with_protocol_versions(&[&TLS13])?
                 .dangerous()
                 .with_custom_certificate_verifier(trust.clone())

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, RootCertStore,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
 
@@ -27,9 +27,14 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     let cheapest = cipher_suite::TLS13_AES_128_GCM_SHA256.suite();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != cheapest);
-    // The default, P-384, is by far the slowest, and nodes shake hands on the thread that commits.
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
     Arc::new(provider)
+}
+
+/// For connecting to Sixfold's own processes. Their servers pick the slow P-384 whenever it is offered, in any order,
+/// and nodes shake hands on the thread that commits.
+pub(crate) fn client_provider() -> Arc<CryptoProvider> {
+    let all = Arc::unwrap_or_clone(provider());
+    Arc::new(CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..all })
 }
 
 pub(crate) fn roots(trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {

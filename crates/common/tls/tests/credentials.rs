@@ -74,12 +74,14 @@ fn both_sides_learn_the_others_identity_and_a_wrong_server_is_told_nothing() {
 fn keys_are_exchanged_with_x25519() {
     let (_dir, ca) = authority();
     let node = issue(&ca, "node/a1");
+    let mut server = Session::accept(Some(Arc::clone(&node)));
     let mut client = Session::connect(Some(node), Expect::Role(Role::Node)).expect("begun");
-    let mut hello = Vec::new();
-    client.write_all(b"", &mut hello).expect("the first flight");
-    // RFC 8446, 4.2.8: the extension, two lengths, the group and the key's length.
-    let key_share = [0, 51, 0, 38, 0, 36, 0, 29, 0, 32];
-    assert!(hello.windows(key_share.len()).any(|bytes| bytes == key_share));
+    carry(&mut client, &mut server, b"").expect("the first flight");
+    let mut answer = Vec::new();
+    server.write_all(b"", &mut answer).expect("the second flight");
+    // RFC 8446, 4.2.8: the extension, its length, the group and the key's length.
+    let key_share = [0, 51, 0, 36, 0, 29, 0, 32];
+    assert!(answer.windows(key_share.len()).any(|bytes| bytes == key_share));
 }
 
 #[test]

@@ -15,19 +15,15 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, NamedGroup,
-    ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, ServerConfig,
+    SignatureScheme,
 };
 
 use super::stream::{Patience, Stream};
 
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without CMake")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let mut provider = crypto::ring::default_provider();
-    // Before 18, PostgreSQL accepts no other by default, so any other first offer costs a round trip.
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::secp256r1);
-    Arc::new(provider)
-});
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(crypto::ring::default_provider()));
 
 /// Asks a server for TLS and shakes hands. Returns its certificate, or none if it has TLS turned off.
 pub(super) fn request(server: &mut Stream, patience: Patience<'_>) -> io::Result<Option<Vec<u8>>> {
@@ -154,13 +150,5 @@ impl ServerCertVerifier for AnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         PROVIDER.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_first_key_share_is_for_the_default_of_ssl_ecdh_curve() {
-        assert_eq!(super::PROVIDER.kx_groups[0].name(), rustls::NamedGroup::secp256r1);
     }
 }
