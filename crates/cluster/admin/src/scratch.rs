@@ -94,14 +94,17 @@ fn create_locked(dir: &Path, progress: &dyn Progress) -> anyhow::Result<File> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => false,
             result => result.map(|()| true)?,
         };
-        match abandoned::try_lock(dir)? {
-            Some(lock) if is_new && lock.metadata()?.uid() == geteuid().as_raw() => {
-                created = Some(lock);
-            }
-            Some(_lock) => remove_instance(dir)?,
-            None => {}
+        let Some(lock) = abandoned::try_lock(dir)? else {
+            return Ok(Some(format!("another process uses {}", dir.display())));
+        };
+        if !is_new {
+            remove_instance(dir)?;
+            return Ok(Some(format!("replacing {}", dir.display())));
         }
-        Ok(created.is_none().then(|| format!("another process uses {}", dir.display())))
+        let owner = lock.metadata()?.uid();
+        ensure!(owner == geteuid().as_raw(), "{} belongs to user {owner}", dir.display());
+        created = Some(lock);
+        Ok(None)
     })?;
     Ok(created.expect("the wait has ended"))
 }
