@@ -39,8 +39,8 @@ fn text(report: &Report) -> String {
         plural(u64::from(report.rounds), "round"),
     );
     if counts.main.not_held > counts.main.compared {
-        out += "  Most pages were not compared, since the writer has not cached them; those of unused databases never are. \
-                To include a table, read it first. `sixfold segment verify` checks the checksums of all pages.\n";
+        out += "  Most pages were not compared, since the writer has not cached them. To include a table, read it first.\n  \
+                `sixfold segment verify` checks the checksums of all pages.\n";
     }
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
@@ -54,7 +54,7 @@ fn text(report: &Report) -> String {
         (
             "directories",
             format!(
-                "{} of databases and shared catalogs, {} of tablespaces",
+                "{} for databases and shared catalogs, {} for tablespaces",
                 counts.databases, counts.tablespaces
             ),
         ),
