@@ -11,7 +11,7 @@ use types::GroupId;
 use volume::HeldPages;
 
 use crate::activation::is_overtaken;
-use crate::catalog::read::{PageReader, durable_point, observer};
+use crate::catalog::read::{PageReader, current_point, observer};
 use crate::catalog::{Catalog, file};
 use crate::relay::{allowlist, client};
 use crate::slots::persistent_files;
@@ -35,7 +35,7 @@ pub fn slots(control: &Client, volume: &VolumeInfo) -> anyhow::Result<Vec<SlotFi
 
 fn read_holds_and_stamp(volume: &VolumeInfo) -> anyhow::Result<Catalog> {
     let mut reader = PageReader::new(observer(volume), volume::addresses(volume));
-    let (report, at) = durable_point(observer(volume), volume, &mut reader)?;
+    let (report, at) = current_point(volume, &mut reader)?;
     let mut catalog = Catalog::new(volume.group_bytes, [GroupId(0)]);
     let stamp = (Key::File(file::ACTIVATION).encode(), Key::File(file::ACTIVATION + 1).encode());
     reader.0.scan(&at, stamp, &mut |key, _, content| {

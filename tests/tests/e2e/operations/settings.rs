@@ -177,6 +177,18 @@ mod full {
     use super::*;
 
     #[test]
+    fn a_change_is_shown_as_soon_as_it_is_acknowledged() -> Result<()> {
+        let dev = Cluster::up(Options::default())?;
+        let mut session = dev.connect()?;
+        for size in 5..25 {
+            session.batch_execute(&format!("alter system set work_mem = '{size}MB'"))?;
+            let wanted = format!("{size}MB alter_system effective");
+            assert_eq!(shown(&dev, "main", "work_mem")?.first(), Some(&wanted));
+        }
+        Ok(())
+    }
+
+    #[test]
     fn a_removed_parameter_stays_away_and_a_restore_elsewhere_has_the_others() -> Result<()> {
         let bucket = tempfile::tempdir()?;
         let url = format!("file://{}", bucket.path().display());

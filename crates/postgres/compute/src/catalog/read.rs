@@ -1,7 +1,7 @@
 //! Reads the catalog from the storage nodes, outside the page cache's path.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -16,6 +16,9 @@ use crate::catalog::mirror::{Catalog, file};
 
 /// The most that a checkpoint record takes of the log, with a page header in it.
 const CHECKPOINT_BYTES: u64 = 160;
+/// How long to wait for the nodes to learn that their log is durable. After a writer's crash, they never do.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// A [`NodeReader`] that knows PostgreSQL's keys.
 #[derive(Debug)]
@@ -112,6 +115,20 @@ pub(crate) fn durable_point(
     Ok((report, ReadAt { segment, read_point, complete_to, readers: found.readers }))
 }
 
+/// A [`durable_point`] that includes what a running writer has acknowledged so far, which it tells the nodes only later.
+pub(crate) fn current_point(
+    volume: &VolumeInfo,
+    reader: &mut PageReader,
+) -> anyhow::Result<(SegmentReport, ReadAt)> {
+    let (mut report, mut at) = durable_point(observer(volume), volume, reader)?;
+    let (stored, began) = (at.complete_to, Instant::now());
+    while at.read_point < stored && began.elapsed() < ANNOUNCED_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+        (report, at) = durable_point(observer(volume), volume, reader)?;
+    }
+    Ok((report, at))
+}
+
 pub(crate) fn observer(volume: &VolumeInfo) -> Party {
     let (cluster, from) = (volume.cluster, Speaker::Control);
     Party { cluster, from, az: None, az_latency: Duration::ZERO }
@@ -143,17 +160,15 @@ pub fn was_shut_down(volume: &VolumeInfo) -> anyhow::Result<bool> {
     Ok(is_clean)
 }
 
-/// A catalog with only the files that make up the volume's settings, as of the durable point that the storage nodes
-/// know. It needs no writer, and disturbs none.
+/// A catalog with only the files that make up the volume's settings. It needs no writer, and disturbs none.
 ///
 /// # Errors
 /// When too few nodes answer.
 pub fn read_settings(volume: &VolumeInfo) -> anyhow::Result<Catalog> {
-    let party = observer(volume);
-    let mut reader = PageReader::new(party.clone(), volume::addresses(volume));
+    let mut reader = PageReader::new(observer(volume), volume::addresses(volume));
     let files = (Key::File(file::PG_VERSION).encode(), Key::File(file::PARAMETERS + 1).encode());
     let mut read = || -> anyhow::Result<Catalog> {
-        let (_, at) = durable_point(party.clone(), volume, &mut reader)?;
+        let (_, at) = current_point(volume, &mut reader)?;
         let mut catalog = Catalog::new(volume.group_bytes, [GroupId(0)]);
         reader.0.scan(&at, files, &mut |key, _, content| {
             Key::decode(&key).map_or(Ok(()), |key| Ok(catalog.load(key, &content)?))
