@@ -27,8 +27,20 @@ impl Regions {
     ///
     /// # Errors
     /// As [`Cluster::up`].
-    pub fn up(names: &[&'static str], mut options: Options) -> Result<Regions> {
-        let wan = std::sync::Arc::new(Wan::new(names)?);
+    pub fn up(names: &[&'static str], options: Options) -> Result<Regions> {
+        Regions::up_with(Wan::new(names)?, names, options)
+    }
+
+    /// The same for several global databases, which different nodes may serve. The network cannot be cut.
+    ///
+    /// # Errors
+    /// As [`Cluster::up`].
+    pub fn up_without_proxies(names: &[&'static str]) -> Result<Regions> {
+        Regions::up_with(Wan::direct(names)?, names, Options::default())
+    }
+
+    fn up_with(wan: Wan, names: &[&'static str], mut options: Options) -> Result<Regions> {
+        let wan = std::sync::Arc::new(wan);
         options.wan = Some(std::sync::Arc::clone(&wan));
         Ok(Regions { cluster: Cluster::up(options)?, wan, names: names.to_vec() })
     }

@@ -50,19 +50,24 @@ fn stream_of(dir: &Path) -> Result<String> {
 }
 
 impl Wan {
-    /// Proxies for these regions.
+    /// No proxies, so nothing is counted or cut.
+    pub(crate) fn direct(regions: &[&str]) -> Result<Wan> {
+        let arguments = vec![format!("--regions={}", regions.join(","))];
+        Ok(Wan { arguments, regions: regions.len().try_into()?, state: Arc::default() })
+    }
+
+    /// Proxies for these regions, which carry one global database.
     ///
     /// # Errors
     /// When there is no free port.
     pub fn new(regions: &[&'static str]) -> Result<Wan> {
-        let state = Arc::<State>::default();
-        let mut arguments = vec![format!("--regions={}", regions.join(","))];
+        let mut wan = Wan::direct(regions)?;
         type Find = fn(&Path) -> Result<String>;
         for (index, &region) in regions.iter().enumerate() {
             for (what, find) in [("control", control_of as Find), ("stream", stream_of as Find)] {
                 let listener = TcpListener::bind("127.0.0.1:0").context("a port for a proxy")?;
-                arguments.push(format!("--through={what}@{region}={}", listener.local_addr()?));
-                let state = Arc::clone(&state);
+                wan.arguments.push(format!("--through={what}@{region}={}", listener.local_addr()?));
+                let state = Arc::clone(&wan.state);
                 std::thread::spawn(move || {
                     for caller in listener.incoming().flatten() {
                         let state = Arc::clone(&state);
@@ -76,7 +81,7 @@ impl Wan {
                 });
             }
         }
-        Ok(Wan { arguments, regions: regions.len().try_into()?, state })
+        Ok(wan)
     }
 
     /// What `dev up` must be told.

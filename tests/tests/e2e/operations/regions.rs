@@ -155,7 +155,7 @@ mod full {
 
     #[test]
     fn the_master_password_is_set_in_the_primary_and_no_other_region_reverts_it() -> Result<()> {
-        let (regions, dir) = (Regions::up(&TWO, Options::default())?, tempfile::tempdir()?);
+        let (regions, dir) = (Regions::up_without_proxies(&TWO)?, tempfile::tempdir()?);
         let password = |text: &str| -> Result<String> {
             std::fs::write(dir.path().join(text), text)?;
             Ok(format!("--password-file {}", dir.path().join(text).display()))
@@ -214,7 +214,7 @@ mod full {
 
     #[test]
     fn a_secondary_starts_with_the_primarys_rules_and_a_difference_is_named() -> Result<()> {
-        let regions = Regions::up(&TWO, Options::default())?;
+        let regions = Regions::up_without_proxies(&TWO)?;
         let west = regions.control(WEST)?;
         let file = tempfile::NamedTempFile::new()?;
         let declare = format!("--declare {}", file.path().display());
