@@ -171,8 +171,10 @@ fn settings_follow_a_database_through_its_import_its_cluster_and_a_clone() -> Re
 }
 
 mod full {
-    use tests::cluster::free_port_pair;
+    use std::time::Duration;
+
     use tests::cluster::regions::Regions;
+    use tests::cluster::{free_port_pair, signal};
 
     use super::*;
 
@@ -180,11 +182,18 @@ mod full {
     fn a_change_is_shown_as_soon_as_it_is_acknowledged() -> Result<()> {
         let dev = Cluster::up(Options::default())?;
         let mut session = dev.connect()?;
-        for size in 5..25 {
-            session.batch_execute(&format!("alter system set work_mem = '{size}MB'"))?;
-            let wanted = format!("{size}MB alter_system effective");
-            assert_eq!(shown(&dev, "main", "work_mem")?.first(), Some(&wanted));
-        }
+        let daemon = dev.pid("writer")?;
+        session.batch_execute("alter system set work_mem = '5MB'")?;
+        // This delays the message that tells the nodes that the change is durable.
+        signal(daemon, libc::SIGSTOP);
+        let values = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_millis(500));
+                signal(daemon, libc::SIGCONT);
+            });
+            shown(&dev, "main", "work_mem")
+        })?;
+        assert_eq!(values, ["5MB alter_system effective"]);
         Ok(())
     }
 
