@@ -201,11 +201,12 @@ impl<'a, 'b> Cut<'a, 'b> {
             }
             (_, false) => {
                 let clone = format!("volume clone main seed-{}", self.seed);
+                let show = format!("volume show seed-{}", self.seed);
                 if !self.interrupt_command(&self.site.command(&clone), 1000)? {
-                    // It is refused if only its answer was lost.
-                    self.site.sixfold(&clone).ok();
+                    // It is refused until the killed command's claim expires, and an API server may finish it.
+                    eventually(|| self.site.sixfold(&show).or_else(|_| self.site.sixfold(&clone)))?;
                 }
-                return self.site.sixfold(&format!("volume show seed-{}", self.seed)).map(drop);
+                return self.site.sixfold(&show).map(drop).context("the clone is lost");
             }
         };
         self.repeat_if_interrupted(&script, most_ms)
