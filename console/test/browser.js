@@ -154,6 +154,7 @@ async function loseTheQuorumAndTheControlPlane() {
   for (const node of lost) sixfold("dev", "kill", node);
   await title.getByText("stalled").waitFor();
   await title.getByText("writes have stopped").waitFor();
+  await card("Events").getByText("Writes have stopped").first().waitFor();
   await stage("stalled");
   sixfold("dev", "kill", "control");
   await page.getByRole("alert").getByText("control plane").waitFor();
