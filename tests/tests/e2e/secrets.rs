@@ -230,7 +230,7 @@ mod full {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::{Duration, Instant};
 
-    use tests::cluster::systemd::{Debian, SystemdHosts};
+    use tests::cluster::systemd::{Debian, SHARED, SystemdHosts};
     use tests::cluster::{PATIENCE, installation};
 
     use super::*;
@@ -383,32 +383,14 @@ mod full {
         })
     }
 
-    /// Boots the hosts again with one directory as /mnt. Its mounts are this thread's, and end with it.
-    fn share_a_directory(hosts: &mut SystemdHosts) -> Result<()> {
-        let shared = hosts.dir().join("shared");
-        fs::create_dir(&shared)?;
-        open_to_everyone(&shared)?;
-        // SAFETY: unshare(2) touches no memory of ours.
-        let is_alone = unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0;
-        ensure!(is_alone, "unshare: {}", std::io::Error::last_os_error());
-        run(Command::new("mount").args(["--make-rprivate", "/"]))?;
-        for host in 1..=3 {
-            hosts.shut_down(host)?;
-            run(Command::new("mount")
-                .arg("--bind")
-                .arg(&shared)
-                .arg(hosts.disk(host).join("mnt")))?;
-        }
-        hosts.boot(&[1, 2, 3])
-    }
-
     fn under_systemd(installation: &mut installation::Installation) -> Result<()> {
-        share_a_directory(&mut installation.hosts)?;
+        open_to_everyone(&installation.hosts.shared())?;
         installation.set_up("--encrypt")?;
-        let sixfold = |host, words| installation.hosts.on(host, &format!("sixfold {words}"));
+        let sixfold = |host, words: &str| installation.hosts.on(host, &format!("sixfold {words}"));
         let local = sixfold(2, "backup enable file:///srv/backup").expect_err("not shared");
         says(&format!("{local:#}"), "same shared file system")?;
-        says(&sixfold(2, "backup enable 'file:///mnt/100% safe'")?, "main is restorable")?;
+        let enable = format!("backup enable 'file://{SHARED}/100% safe'");
+        says(&sixfold(2, &enable)?, "main is restorable")?;
         sixfold(3, "snapshot create first")?;
         sixfold(1, "key rotate")?;
         sixfold(3, "restore --snapshot first --name copy --lazy").map(drop)
@@ -418,7 +400,6 @@ mod full {
     fn the_sandboxed_units_back_up_to_a_shared_directory() -> Result<()> {
         let Some(hosts) = SystemdHosts::new(Debian::Bookworm)? else { return Ok(()) };
         let mut installation = installation::Installation::new(hosts)?;
-        let test = || under_systemd(&mut installation).with_context(|| installation.hosts.logs());
-        std::thread::scope(|scope| scope.spawn(test).join().expect("it does not panic"))
+        under_systemd(&mut installation).with_context(|| installation.hosts.logs())
     }
 }
