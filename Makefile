@@ -33,7 +33,7 @@ help:
 	@echo "make release         Build the packages, tarball, image and chart into $(DIST) (SIGNING_KEY=...); test-release checks them"
 	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit, integration and end-to-end tests (ARGS=FILTER, JOBS=N)"
-	@echo "make test-full       Run all cases, seeds and suites, or resume that (PARTS=N, ONLY=FILTER)"
+	@echo "make test-full       Run all cases, seeds and suites, or resume that (PARTS=N, ONLY='WORD !WORD')"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"

@@ -90,9 +90,17 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
     Ok(failed.chain(left).collect())
 }
 
+/// A filter that begins with `!` leaves out the names that contain the rest of it.
+fn is_chosen(name: &str, filters: &[String]) -> bool {
+    let (excluded, wanted): (Vec<_>, Vec<_>) =
+        filters.iter().partition(|word| word.starts_with('!'));
+    (wanted.is_empty() || wanted.iter().any(|word| name.contains(*word)))
+        && !excluded.iter().any(|word| name.contains(&word[1..]))
+}
+
 fn choose(all: &[String], filters: &[String]) -> Result<Vec<String>> {
     let mut chosen = all.to_vec();
-    chosen.retain(|name| filters.is_empty() || filters.iter().any(|word| name.contains(word)));
+    chosen.retain(|name| is_chosen(name, filters));
     if std::env::var_os("SIXFOLD_PG16_SOURCE").is_none()
         && let Some(at) = chosen.iter().position(|name| name == NEEDS_SOURCE)
     {
@@ -165,5 +173,22 @@ impl Run<'_> {
         let status = make.status().context("cannot run make")?;
         let failure = if status.success() { String::new() } else { status.to_string() };
         self.record(part, began, line, failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_choose_and_exclude() {
+        let chosen = |words: &str| {
+            let filters = Vec::from_iter(words.split_whitespace().map(str::to_owned));
+            ["backup", "e2e::backup::restores", "wire"].map(|name| is_chosen(name, &filters))
+        };
+        assert_eq!(chosen(""), [true; 3]);
+        assert_eq!(chosen("backup"), [true, true, false]);
+        assert_eq!(chosen("!e2e::"), [true, false, true]);
+        assert_eq!(chosen("backup !e2e::"), [true, false, false]);
     }
 }
