@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tests::cluster::systemd::eventually;
 use tests::tools::pgbench;
 use tests::{Cluster, Options};
 
@@ -152,11 +153,14 @@ fn what_is_changed_behind_the_server_s_back_is_found_and_named() -> Result<()> {
     batch(
         &cluster,
         "create table t as select n, 'text ' || n as what from generate_series(1, 5000) n;
-         create table longer as select 1;
-         vacuum t;
-         vacuum longer;
-         checkpoint",
+         create table longer as select 1",
     )?;
+    // A snapshot of one of Sixfold's own sessions can keep VACUUM from setting the map's bits.
+    eventually(|| {
+        batch(&cluster, "vacuum t, longer; checkpoint")?;
+        let visible = "select from pg_class where relname = 't' and relallvisible = relpages";
+        cluster.connect()?.query_one(visible, &[]).context("not all pages are visible")
+    })?;
     cluster.verify_volume()?;
     let (t, longer) = (local_file(&cluster, "t")?, local_file(&cluster, "longer")?);
     // The first column of the third page's first row.
