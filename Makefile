@@ -233,7 +233,7 @@ $(DRIVERS)/installed: tests/python/forwarding_suites.txt | target/venv/installed
 	rm -rf $(DRIVERS)/psycopg/psycopg*
 	@touch $@
 test-drivers: install install-drivers
-	$(CARGO) build --locked --workspace
+	$(BUILD_TESTS)
 	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture forwarding::full::the_suites_
 lint: lint-drivers
 lint-drivers: target/venv/installed
@@ -319,6 +319,9 @@ test-mariadb: install install-mysql build target/venv/installed target/mariadb-t
 run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
 	./target/release/sixfold dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
 
+# As xtask builds. Without the tests, dependencies get other features and everything is compiled again.
+BUILD_TESTS = $(CARGO) build --locked --workspace --lib --bins --tests --examples
+
 # docs/internals/testing.md describes these targets.
 TEST = $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(TEST_FLAGS)
 test: install-test
@@ -390,7 +393,7 @@ release-%: install
 	  -p sixfold-sixfold -p sixfold-shim $(if $(filter 0.1.0,$*),,-p sixfold-mysql-shim) $(if $(filter 0.1.0 0.2.0,$*),,-p sixfold-operator))
 
 test-upgrade: install-test released
-	$(CARGO) build --locked --workspace
+	$(BUILD_TESTS)
 	$(WITH_RELEASE) ::with_release_$(if $(LATER_RELEASES),,0_1_) $(if $(FIRST_RELEASE),,--skip ::with_release_0_1_)
 
 upgrade-fixtures: install-test released
@@ -510,7 +513,7 @@ ci: install-ci
 ci-tools: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 1
 ci-tools: install-test lint-console lint-monitoring lint-python lint-drivers lint-fuzz fuzz
 ci-build: fmt tidy lint-rust docs instructions
-	$(CARGO) build --locked --workspace --lib --bins --tests --examples
+	$(BUILD_TESTS)
 
 clean:
 	$(CARGO) clean

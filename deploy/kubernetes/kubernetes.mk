@@ -12,7 +12,7 @@ image: install-image-tools image-files
 	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix target/release/,$(IMAGE_FILES))
 
 test-kubernetes: install install-mysql install-kubernetes install-image-tools install-pg16 last-release target/argocd/bin/argocd target/prometheus/bin/prometheus
-	$(CARGO) build --locked --workspace
+	$(BUILD_TESTS)
 	$(WITH_RELEASE) kubernetes::full::$(ARGS)
 
 target/argocd/bin/argocd:
@@ -21,7 +21,7 @@ target/prometheus/bin/prometheus:
 	micromamba create --yes --quiet --prefix "$(CURDIR)/target/prometheus" --channel conda-forge prometheus
 
 bench-kubernetes: install install-kubernetes install-image-tools image-files
-	$(CARGO) build --locked --workspace
+	$(BUILD_TESTS)
 	target/debug/kubernetes target/release $(ARGS)
 
 install-image-tools:
