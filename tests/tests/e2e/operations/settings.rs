@@ -171,19 +171,26 @@ fn settings_follow_a_database_through_its_import_its_cluster_and_a_clone() -> Re
 }
 
 mod full {
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use tests::cluster::regions::Regions;
-    use tests::cluster::{free_port_pair, signal};
+    use tests::cluster::{PATIENCE, free_port_pair, signal};
 
     use super::*;
 
     #[test]
     fn a_change_is_shown_as_soon_as_it_is_acknowledged() -> Result<()> {
         let dev = Cluster::up(Options::default())?;
-        let mut session = dev.connect()?;
         let daemon = dev.pid("writer")?;
-        session.batch_execute("alter system set work_mem = '5MB'")?;
+        // While a reboot is due, the parameters are compared with the volume's.
+        sixfold(&dev, "cluster modify main --set max_connections=77")?;
+        sixfold(&dev, "cluster modify main --set work_mem=5MB --no-wait")?;
+        let recorded = dev.data_dir().join("instances/writer/recorded_parameters.conf");
+        let begun = Instant::now();
+        while !fs::read_to_string(&recorded)?.contains("5MB") {
+            ensure!(begun.elapsed() < PATIENCE, "the change is not recorded");
+            std::thread::sleep(Duration::from_millis(1));
+        }
         // This delays the message that tells the nodes that the change is durable.
         signal(daemon, libc::SIGSTOP);
         let values = std::thread::scope(|scope| {
@@ -193,7 +200,7 @@ mod full {
             });
             shown(&dev, "main", "work_mem")
         })?;
-        assert_eq!(values, ["5MB alter_system effective"]);
+        assert_eq!(values, ["5MB cluster_parameter effective"]);
         Ok(())
     }
 
