@@ -264,6 +264,25 @@ fn a_flipped_bit_anywhere_in_a_file_is_not_uploaded_and_is_noted() {
 }
 
 #[test]
+fn delta_layers_stay_few_while_nothing_is_downloaded() {
+    for seed in 0..seeds(2, 50) {
+        let (bucket, mut model) = saved(100 + seed * 7);
+        let store = try_create(&MemDisk::new(), small()).expect("creates");
+        bucket.seed(&store, &model).expect("seeds");
+        store.append(&[(SEGMENT, segstore::LogEntry::State(model.reopen()))]).expect("appends");
+        let remote = store.stats().files;
+        for round in 0..300 {
+            write(&store, &mut model, 1);
+            let local = store.stats().files - remote;
+            assert!(local < 14, "seed {seed}, round {round}: {local} delta layers");
+        }
+        assert!(store.stats().files > remote, "seed {seed}: nothing was flushed");
+        assert!(!store.downloading().is_empty());
+        check(&store, &bucket, &model);
+    }
+}
+
+#[test]
 fn writes_go_on_and_reads_are_right_while_the_bucket_comes_and_goes() {
     for seed in 0..seeds(2, 50) {
         let ((bucket, mut model), mut random) = (saved(100 + seed * 7), Random(seed));
@@ -287,8 +306,6 @@ fn writes_go_on_and_reads_are_right_while_the_bucket_comes_and_goes() {
                 disk = disk.crash(Survive::Random(seed));
                 store = open(&disk, small()).expect("opens").0;
                 refusals += check(&store, &bucket, &model);
-                let local = store.stats().files.saturating_sub(bucket.files.len() as u64);
-                assert!(round > 100 || local < 14, "{local} delta layers");
             }
         }
         bucket.is_down.store(false, Relaxed);
