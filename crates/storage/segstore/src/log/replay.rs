@@ -18,6 +18,10 @@ use super::unit::{
     self, Entry, FILE_HEADER, FileHeader, Location, Position, UNIT_HEADER, UnitHeader,
 };
 
+/// A disk that ignores syncs can lose the beginning of a life and keep later units, and that life is then begun again.
+/// An opening numbers its writes above theirs, so that a scan can tell them apart.
+const WRITES_SKIPPED: u64 = 1 << 32;
+
 /// A log as read back.
 pub(crate) struct Replayed {
     pub(crate) tail: Tail,
@@ -112,7 +116,7 @@ pub(crate) fn replay(
         let damage = mine.map(|damage| damage.what.clone());
         tail.files.insert(life, Life { file: found.file, end: Some(end), damage });
     }
-    tail.write += 1;
+    tail.write += WRITES_SKIPPED;
     Ok(Replayed { tail, damage, unreadable })
 }
 

@@ -201,3 +201,27 @@ fn a_segment_whose_manifest_is_damaged_goes_on_beside_its_old_files() {
     model.check(&store, KEYS, &[Lsn::MAX]);
     assert_eq!(store.poisoned(), None);
 }
+
+#[test]
+fn what_a_lying_disk_has_kept_of_a_lost_log_file_is_never_replayed() {
+    let write = |store: &segstore::Store, model: &mut Model| {
+        let batch = model.batch(vec![(vec![apply(1)], body(1, 9))]);
+        store.append(&[batch_entry(batch)]).expect("appends");
+    };
+    let (disk, mut model) = (MemDisk::new(), Model::new());
+    let store = create(&disk, small());
+    // Each takes a sector, so the last few are in the second file.
+    (0..40).for_each(|_| write(&store, &mut model));
+    let disk = disk.crash(Survive::Everything);
+    // Its header and first unit are lost, and the next opening begins the same life in it.
+    let second = disk.open(&dir().join("log/00000002.log"), Mode::Write).expect("exists");
+    second.write_at_durable(0, &[std::io::IoSlice::new(&[0; 1024])]).expect("writes");
+    let held = || {
+        let (store, restored) = open(&disk, small()).expect("opens");
+        store.verify(SEGMENT).expect("is sound");
+        restored[0].held.len()
+    };
+    let kept = held();
+    assert!((1..40).contains(&kept), "{kept}");
+    assert_eq!(held(), kept);
+}
