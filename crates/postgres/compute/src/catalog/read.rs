@@ -16,7 +16,7 @@ use crate::catalog::mirror::{Catalog, file};
 
 /// The most that a checkpoint record takes of the log, with a page header in it.
 const CHECKPOINT_BYTES: u64 = 160;
-/// How long to wait for the nodes to learn that their log is durable. After a writer's crash, they never do.
+/// How long to wait for the nodes to learn that their log is durable. After a writer's crash, only an opening tells them.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
@@ -116,6 +116,7 @@ pub(crate) fn durable_point(
 }
 
 /// A [`durable_point`] that includes what a running writer has acknowledged so far, which it tells the nodes only later.
+/// If it does not in time, this is the last point that they know.
 pub(crate) fn current_point(
     volume: &VolumeInfo,
     reader: &mut PageReader,
