@@ -109,7 +109,7 @@ fn choose(all: &[String], filters: &[String]) -> Result<Vec<String>> {
             chosen.remove(at)
         );
     }
-    ensure!(!chosen.is_empty(), "no test or suite to run contains {}", filters.join(" or "));
+    ensure!(!chosen.is_empty(), "no test or suite to run matches `{}`", filters.join(" "));
     Ok(chosen)
 }
 
