@@ -203,7 +203,7 @@ fn a_segment_whose_manifest_is_damaged_goes_on_beside_its_old_files() {
 }
 
 #[test]
-fn what_a_lying_disk_has_kept_of_a_lost_log_file_is_never_replayed() {
+fn leftovers_of_a_lost_second_log_file_are_not_replayed() {
     let write = |store: &segstore::Store, model: &mut Model| {
         let batch = model.batch(vec![(vec![apply(1)], body(1, 9))]);
         store.append(&[batch_entry(batch)]).expect("appends");
