@@ -15,12 +15,8 @@ use types::Incarnation;
 use super::ring::{Life, LogFile, Tail};
 use super::scan::{Damage, Scan};
 use super::unit::{
-    self, Entry, FILE_HEADER, FileHeader, Location, Position, UNIT_HEADER, UnitHeader,
+    self, Entry, FILE_HEADER, FileHeader, Location, Position, SECTOR, UNIT_HEADER, UnitHeader,
 };
-
-/// A disk that ignores syncs can lose the beginning of a life and keep later units, and that life is then begun again.
-/// An opening numbers its writes above theirs, so that a scan can tell them apart.
-const WRITES_SKIPPED: u64 = 1 << 32;
 
 /// A log as read back.
 pub(crate) struct Replayed {
@@ -88,6 +84,10 @@ pub(crate) fn replay(
         last: Vec::new(),
         inventory: BTreeMap::new(),
     };
+    let mut last_begun = last_life;
+    for LogFile { file, bytes, .. } in &tail.spare {
+        last_begun = last_begun.max(newest_life_in(incarnation, &read(&**file, *bytes).0));
+    }
     for life in oldest..=last_life {
         let Some(found) = lives.remove(&life) else {
             let what = format!("log file of generation {life} is missing from {}", dir.display());
@@ -101,6 +101,7 @@ pub(crate) fn replay(
         let next = lives.get(&(life + 1)).and_then(|next| next.header);
         let expected = next.map(|header| header.previous_end);
         let ((content, unreadable), write) = (read(&**file, *bytes), tail.write);
+        last_begun = last_begun.max(newest_life_in(incarnation, &content));
         let mut scan =
             Scan { incarnation, life, name, content, damage: &mut damage, write, last: None };
         let end = scan.run(expected, visit);
@@ -116,8 +117,21 @@ pub(crate) fn replay(
         let damage = mine.map(|damage| damage.what.clone());
         tail.files.insert(life, Life { file: found.file, end: Some(end), damage });
     }
-    tail.write += WRITES_SKIPPED;
+    if last_begun > last_life {
+        // Its number must not be used again, or what is left of it would be replayed.
+        tail.end = Position { life: last_begun, offset: FILE_HEADER };
+        let what = format!("log file of generation {last_begun} has lost its beginning");
+        damage.push(whole(last_begun, what));
+    }
+    tail.write += 1;
     Ok(Replayed { tail, damage, unreadable })
+}
+
+/// The newest life that has a unit anywhere in a file, whatever the file's header says; or 0.
+fn newest_life_in(incarnation: Incarnation, content: &[u8]) -> u64 {
+    let sectors = (0..).zip(content.chunks(SECTOR as usize));
+    let units = sectors.filter_map(|(n, sector)| unit::header(incarnation, n * SECTOR, sector));
+    units.map(|unit| unit.at.life).max().unwrap_or(0)
 }
 
 /// What the last write to the log may have been: this life's header, and the last unit up to here. A

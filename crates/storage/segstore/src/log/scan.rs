@@ -84,8 +84,7 @@ impl Scan<'_> {
     }
 
     fn unit(&self, offset: u64) -> Option<(UnitHeader, Vec<(Entry, Location)>)> {
-        let ascends = |header: &UnitHeader| self.last.is_none() || header.write > self.write;
-        let header = self.header(offset).filter(ascends)?;
+        let header = self.header(offset)?;
         let body = self.bytes(offset + UNIT_HEADER as u64, header.length as usize)?;
         // A copy, so that what stays in memory does not keep the whole file there.
         let entries = header.entries(self.incarnation, &Bytes::copy_from_slice(body)).ok()?;

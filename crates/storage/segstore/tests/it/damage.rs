@@ -1,5 +1,7 @@
 //! Every structure on disk: a flipped bit is noticed, and never answered from.
 
+use std::collections::BTreeMap;
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use env::{Disk, MemDisk, Mode, Survive};
@@ -202,26 +204,53 @@ fn a_segment_whose_manifest_is_damaged_goes_on_beside_its_old_files() {
     assert_eq!(store.poisoned(), None);
 }
 
+/// The first two sectors of each log file: its header, and the beginning of its first unit.
+fn log_beginnings(disk: &MemDisk) -> BTreeMap<PathBuf, [u8; 1024]> {
+    let beginning = |path: PathBuf| {
+        let mut bytes = [0; 1024];
+        disk.open(&path, Mode::Read).and_then(|file| file.read_at(0, &mut bytes)).expect("reads");
+        (path, bytes)
+    };
+    files(disk, &dir().join("log")).into_iter().map(beginning).collect()
+}
+
 #[test]
-fn leftovers_of_a_lost_second_log_file_are_not_replayed() {
+fn a_newest_log_file_without_its_beginning_is_reported_and_never_replayed() {
     let write = |store: &segstore::Store, model: &mut Model| {
         let batch = model.batch(vec![(vec![apply(1)], body(1, 9))]);
         store.append(&[batch_entry(batch)]).expect("appends");
     };
-    let (disk, mut model) = (MemDisk::new(), Model::new());
-    let store = create(&disk, small());
-    // Each takes a sector, so the last few are in the second file.
-    (0..40).for_each(|_| write(&store, &mut model));
-    let disk = disk.crash(Survive::Everything);
-    // Its header and first unit are lost, and the next opening begins the same life in it.
-    let second = disk.open(&dir().join("log/00000002.log"), Mode::Write).expect("exists");
-    second.write_at_durable(0, &[std::io::IoSlice::new(&[0; 1024])]).expect("writes");
-    let held = || {
-        let (store, restored) = open(&disk, small()).expect("opens");
-        store.verify(SEGMENT).expect("is sound");
-        restored[0].held.len()
-    };
-    let kept = held();
-    assert!((1..40).contains(&kept), "{kept}");
-    assert_eq!(held(), kept);
+    // After 400 writes, the files are recycled ones.
+    for (writes, reopens) in [(5, false), (5, true), (400, false), (400, true)] {
+        let (disk, mut model) = (MemDisk::new(), Model::new());
+        let mut store = create(&disk, small());
+        for _ in 0..writes {
+            write(&store, &mut model);
+            model.settle(Lsn(0));
+            store.advance(SEGMENT, &model.report());
+            work_off(&store);
+        }
+        let before = log_beginnings(&disk);
+        let mut kept = model.tail();
+        if reopens {
+            store = open(&disk, small()).expect("opens").0;
+        }
+        while log_beginnings(&disk) == before {
+            kept = model.tail();
+            write(&store, &mut model);
+        }
+        (0..5).for_each(|_| write(&store, &mut model));
+        let disk = disk.crash(Survive::Everything);
+        for (path, bytes) in &before {
+            let file = disk.open(path, Mode::Write).expect("exists");
+            file.write_at_durable(0, &[IoSlice::new(bytes)]).expect("writes");
+        }
+        for opening in 0..3 {
+            let case = format!("{writes} writes, reopens: {reopens}, opening {opening}");
+            let (_, restored) = open(&disk, small()).expect("opens");
+            let told = &restored[0];
+            assert!(told.damage.is_some() && !told.state.full, "{case}");
+            assert!(told.held.iter().all(|part| part.meta.span.end <= kept), "{case}");
+        }
+    }
 }
