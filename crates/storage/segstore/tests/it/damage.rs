@@ -252,5 +252,7 @@ fn a_newest_log_file_without_its_beginning_is_reported_and_never_replayed() {
             assert!(told.damage.is_some() && !told.state.full, "{case}");
             assert!(told.held.iter().all(|part| part.meta.span.end <= kept), "{case}");
         }
+        work_off(&open(&disk, small()).expect("opens").0);
+        assert_eq!(open(&disk, small()).expect("opens").1[0].damage, None, "the gap is retired");
     }
 }
