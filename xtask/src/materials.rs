@@ -16,6 +16,21 @@ use serde_json::Value;
 const SHIPPED: &str =
     "-p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim -p sixfold-operator";
 
+/// The crates inside the pinned toolchain's standard library, whose own notices omit some of them.
+/// `make test-release` checks this list against the programs.
+const IN_STANDARD_LIBRARY: [(&str, &str, &str); 10] = [
+    ("addr2line", "0.25.1", "Apache-2.0 OR MIT"),
+    ("adler2", "2.0.1", "0BSD OR MIT OR Apache-2.0"),
+    ("cfg-if", "1.0.4", "MIT OR Apache-2.0"),
+    ("gimli", "0.32.3", "MIT OR Apache-2.0"),
+    ("hashbrown", "0.16.1", "MIT OR Apache-2.0"),
+    ("libc", "0.2.178", "MIT OR Apache-2.0"),
+    ("memchr", "2.7.6", "Unlicense OR MIT"),
+    ("miniz_oxide", "0.8.9", "MIT OR Zlib OR Apache-2.0"),
+    ("object", "0.37.3", "Apache-2.0 OR MIT"),
+    ("rustc-demangle", "0.1.27", "MIT OR Apache-2.0"),
+];
+
 #[derive(Debug, Default)]
 struct Component {
     /// The type in its package URL.
@@ -26,15 +41,23 @@ struct Component {
     licence: String,
     /// Of its source archive.
     sha256: Option<String>,
-    /// Its licence files are below this.
-    directory: PathBuf,
+    /// Its licence files are below this, unless it comes compiled.
+    directory: Option<PathBuf>,
 }
 
 fn components(root: &Path) -> Result<Vec<Component>> {
     let mut all = crates(root)?;
     all.extend(console_packages(root)?);
     all.push(standard_library(root)?);
+    all.extend(IN_STANDARD_LIBRARY.map(|(name, version, licence)| Component {
+        ecosystem: "cargo",
+        name: name.to_owned(),
+        version: version.to_owned(),
+        licence: licence.to_owned(),
+        ..Component::default()
+    }));
     all.sort_by(|a, b| (&a.name, &a.version).cmp(&(&b.name, &b.version)));
+    all.dedup_by_key(|one| (one.ecosystem, one.name.clone(), one.version.clone()));
     Ok(all)
 }
 
@@ -59,7 +82,7 @@ fn crates(root: &Path) -> Result<Vec<Component>> {
             // Older manifests write a choice with a slash.
             licence: text(package, "license").context(id)?.replace('/', " OR "),
             sha256: checksum(&lock, &name, &version),
-            directory: PathBuf::from(text(package, "manifest_path")?).with_file_name(""),
+            directory: Some(PathBuf::from(text(package, "manifest_path")?).with_file_name("")),
             name,
             version,
         });
@@ -86,7 +109,7 @@ fn console_packages(root: &Path) -> Result<Vec<Component>> {
                 version: text(package, "version")?,
                 licence: text(package, "license").context(path.clone())?,
                 sha256: None,
-                directory: root.join("console").join(path),
+                directory: Some(root.join("console").join(path)),
             });
         }
     }
@@ -101,7 +124,9 @@ fn standard_library(root: &Path) -> Result<Component> {
         version: version.split(' ').nth(1).context("rustc has no version")?.to_owned(),
         licence: "(MIT OR Apache-2.0) AND Unicode-3.0".to_owned(),
         sha256: None,
-        directory: Path::new(&output(root, "rustc", "--print sysroot")?).join("share/doc/rust"),
+        directory: Some(
+            Path::new(&output(root, "rustc", "--print sysroot")?).join("share/doc/rust"),
+        ),
     })
 }
 
@@ -129,14 +154,15 @@ mod tests {
     fn what_is_linked_is_listed_and_test_and_build_tools_are_not() -> Result<()> {
         let all = components(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))?;
         let has = |name| all.iter().any(|component| component.name == name);
-        for name in ["ring", "zstd-sys", "kube", "uplot", "rust-std"] {
+        for name in ["ring", "zstd-sys", "kube", "uplot", "rust-std", "miniz_oxide"] {
             assert!(has(name), "{name}");
         }
         for name in ["proptest", "stateright", "cc", "serde_derive", "esbuild", "sixfold-wire"] {
             assert!(!has(name), "{name}");
         }
         for component in all.iter().filter(|component| component.ecosystem == "cargo") {
-            assert_eq!(component.sha256.as_ref().map(String::len), Some(64), "{component:?}");
+            let digits = component.directory.is_some().then_some(64);
+            assert_eq!(component.sha256.as_ref().map(String::len), digits, "{component:?}");
             notices::texts(component)?;
         }
         Ok(())

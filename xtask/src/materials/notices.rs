@@ -34,17 +34,21 @@ pub(crate) fn render(root: &Path) -> Result<String> {
 
 pub(super) fn texts(component: &Component) -> Result<Vec<String>> {
     let Component { name, licence, directory, .. } = component;
-    if name == "rust-std" {
+    if let ("rust-std", Some(directory)) = (name.as_str(), directory) {
         // The rest of that directory is about the compiler.
         let notices = without_markup(&read(&directory.join("COPYRIGHT-library.html"))?);
         return Ok(vec![notices, read(&directory.join("licenses/Unicode-3.0.txt"))?]);
     }
-    let files = licence_files(directory)?;
+    let files = directory.as_deref().map_or(Ok(Vec::new()), licence_files)?;
     let mut texts = files.iter().map(|file| read(file)).collect::<Result<Vec<_>>>()?;
-    if texts.is_empty() {
+    let offers = |wanted| licence.split(" OR ").any(|choice| choice == wanted);
+    // The Unlicense asks for no notice.
+    if texts.is_empty() && !offers("Unlicense") {
         // This licence's text names no copyright holder, so any copy will do.
-        let is_apache = licence.split(" OR ").any(|choice| choice == "Apache-2.0");
-        ensure!(is_apache, "{name} is under {licence}, but has no licence file to pass on");
+        ensure!(
+            offers("Apache-2.0"),
+            "{name} is under {licence}, but has no licence file to pass on"
+        );
         texts.push(APACHE.to_owned());
     }
     Ok(texts.iter().map(|text| text.replace('\r', "").trim().to_owned()).collect())
@@ -89,7 +93,7 @@ mod tests {
     #[test]
     fn a_missing_licence_file_stops_a_release_unless_any_copy_will_do() {
         let without_file = |licence: &str| {
-            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+            let directory = Some(Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
             texts(&Component { licence: licence.to_owned(), directory, ..Component::default() })
         };
         assert_eq!(without_file("MIT OR Apache-2.0").expect("Apache's text"), [APACHE.trim()]);
