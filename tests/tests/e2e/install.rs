@@ -88,6 +88,7 @@ mod full {
                 "{file}"
             );
         }
+        crate::manual::check_links(&root.join("usr/share/doc/sixfold"))?;
         runs_pgbench(&program, dir.path())
     }
 

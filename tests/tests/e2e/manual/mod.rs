@@ -9,7 +9,7 @@ mod page;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use commands::Help;
 use page::Page;
 
@@ -34,6 +34,18 @@ fn markdown_files(dir: &Path) -> Result<Vec<PathBuf>> {
     }
     files.sort();
     Ok(files)
+}
+
+/// Checks only the links below `root`, which is a packaged copy of the manual.
+pub(crate) fn check_links(root: &Path) -> Result<()> {
+    for file in markdown_files(root)? {
+        for (line, link) in Page::parse(&fs::read_to_string(&file)?).links {
+            if let Some(fault) = links::check_link(&file, &link)? {
+                bail!("{}:{line}: {fault}", file.display());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Every fault in the Markdown files below `root`, as `FILE:LINE: what is wrong`.

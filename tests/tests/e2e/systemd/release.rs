@@ -67,6 +67,28 @@ fn the_checksums_cover_every_file_and_the_symbols_match_the_programs() -> Result
 
 #[test]
 #[ignore = "`make test-release` runs it"]
+fn the_crates_inside_the_standard_library_are_listed() -> Result<()> {
+    let script = r#"cd "$SIXFOLD_DIST"
+        xzcat *-symbols.tar.xz | grep -aoE '/rust/deps/[a-z0-9_-]+-[0-9.]+' | cut -d/ -f4 | sort -u > "$DIR/crates"
+        [ -s "$DIR/crates" ]
+        for crate in $(cat "$DIR/crates"); do
+            grep "^${crate%-*} ${crate##*-}:" THIRD-PARTY-NOTICES.txt
+            grep "pkg:cargo/${crate%-*}@${crate##*-}" *.cdx.json
+        done"#;
+    Shell::new()?.sh(script).map(drop)
+}
+
+#[test]
+#[ignore = "`make test-release` runs it"]
+fn the_shipped_manuals_have_no_dead_links() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    output(Command::new("tar").arg("-xf").arg(artefact("*64.tar.gz")?).current_dir(&dir))?;
+    output(Command::new("dpkg-deb").arg("-x").arg(artefact("*deb12*.deb")?).arg(dir.path()))?;
+    crate::manual::check_links(dir.path())
+}
+
+#[test]
+#[ignore = "`make test-release` runs it"]
 fn each_package_runs_the_tour_on_its_debian() -> Result<()> {
     let install = "apt-get install ./sixfold_*.deb";
     check_tour(Debian::Bookworm, &artefact("*deb12*.deb")?, install)?;
