@@ -85,11 +85,9 @@ fn compare(known: &BTreeMap<String, f64>, counts: &BTreeMap<String, f64>) -> Vec
 }
 
 fn build(root: &Path, targets: &str) -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
+    let status = crate::cargo::cargo(root)
         .args(["build", "--release", "--locked"])
         .args(targets.split(' '))
-        .current_dir(root)
         .status()
         .context("cannot run cargo")?;
     ensure!(status.success(), "the work to be counted does not build");

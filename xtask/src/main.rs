@@ -3,6 +3,7 @@
 //! instructions` counts the instructions of fixed work; `cargo xtask plants` plants bugs in a copy of the
 //! store, each of which the simulator must notice; `cargo xtask notices` and `sbom` describe a release's dependencies.
 
+mod cargo;
 mod instructions;
 mod materials;
 mod plants;

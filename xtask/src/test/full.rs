@@ -168,7 +168,7 @@ impl Run<'_> {
             self.revision
         );
         let began = Instant::now();
-        let mut make = plan::tool(self.root, "make".into());
+        let mut make = crate::cargo::tool(self.root, "make".into());
         make.arg("--no-print-directory").args(line.split(' ').skip(1));
         let status = make.status().context("cannot run make")?;
         let failure = if status.success() { String::new() } else { status.to_string() };

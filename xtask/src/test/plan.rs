@@ -1,12 +1,13 @@
 //! Builds the workspace, asks each test binary for its tests and groups them into jobs.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+
+use crate::cargo::cargo;
 
 /// Jobs that start first, longest first, so that the run does not end with one of them alone.
 const LONGEST: &[&str] =
@@ -52,26 +53,6 @@ pub(super) struct Job {
     /// What comes before a test's own name in filters and reports.
     pub binary: String,
     pub command: Command,
-}
-
-fn cargo(root: &Path) -> Command {
-    tool(root, std::env::var_os("CARGO").unwrap_or(OsString::from("cargo")))
-}
-
-/// Cargo, or a program that runs it.
-pub(super) fn tool(root: &Path, program: OsString) -> Command {
-    let mut command = Command::new(program);
-    // `cargo run` describes this package in the environment. Build scripts that watch these variables would run
-    // again, and everything that depends on them would be recompiled.
-    let is_inherited = |name: &OsString| {
-        let name = name.to_string_lossy();
-        name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
-    };
-    for name in std::env::vars_os().map(|(name, _)| name).filter(is_inherited) {
-        command.env_remove(name);
-    }
-    command.current_dir(root);
-    command
 }
 
 /// Builds the whole workspace at once: a choice of packages would change the features of
