@@ -78,10 +78,10 @@ pub(crate) fn register(
         return Err(problem(
             ProblemCode::OlderDisk,
             format!(
-                "node {0}'s disk is an earlier copy of itself: its log is at generation {life} \
-                 but had reached {told}, so it lacks acknowledged writes; wipe its directory \
-                 (`sixfold dev wipe {0}` in a development cluster) and start it: it is rebuilt \
-                 from its peers",
+                "node {0}'s disk is damaged or an earlier copy of itself: its log is at \
+                 generation {life} but had reached {told}, so it lacks acknowledged writes; wipe \
+                 its directory (`sixfold dev wipe {0}` in a development cluster) and start it: it \
+                 is rebuilt from its peers",
                 node.name
             ),
         ));

@@ -330,6 +330,7 @@ fn a_disk_older_than_it_was_is_refused_by_name_until_it_is_wiped() {
     assert_eq!(error.code(), Some(ProblemCode::OlderDisk));
     let said = error.to_string();
     assert!(said.contains("node a1") && said.contains("wipe"), "{said}");
+    assert!(said.contains("damaged"), "a lost log file looks the same: {said}");
     let unknown = NodeRegistration { log_life: None, ..told(0) };
     client.register_node(&unknown).expect("nothing is told");
     assert!(client.register_node(&told(4)).is_err(), "it is not forgotten");
