@@ -5,6 +5,10 @@ SHELL := /bin/bash
 .PHONY: help install install-test install-minio install-proxies install-bench install-ci build run test test-full test-postgres test-upgrade released last-release released-api upgrade-fixtures test-large test-groups soak bench sim plants fmt lint tidy docs fuzz instructions ci clean
 
 CARGO ?= cargo
+PRODUCT := --release --locked -p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim
+# Builds and runs program $(2) of package $(1). `cargo run` would give dependencies other features than `make build` does,
+# and compile them again.
+run_release = $(CARGO) build $(PRODUCT) -p $(1) --bin $(2) && "$(or $(CARGO_TARGET_DIR),target)/release/$(2)"
 DIR ?= ./sixfold-dev
 SEEDS ?= 200
 # How long each fuzz target runs, and which.
@@ -129,7 +133,7 @@ target/hosts/%.built: tests/shell/build-host-image deploy/depends | install-host
 # The pause of writes when the writer's host reboots.
 .PHONY: bench-reboot
 bench-reboot: install build target/hosts/bookworm.built
-	$(CARGO) run --release --locked -p sixfold-tests --bin reboots -- $(ARGS)
+	$(call run_release,sixfold-tests,reboots) $(ARGS)
 
 # The S3 server of the backup tests: one on the PATH, or conda-forge's under target/.
 install-minio:
@@ -264,7 +268,7 @@ install-bench: install install-minio
 	apt-get update -qq && apt-get install -y -qq --no-install-recommends $$packages
 
 build:
-	$(CARGO) build --release --locked -p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim
+	$(CARGO) build $(PRODUCT)
 
 # The Debian package, in target/deb.
 .PHONY: deb
@@ -352,7 +356,7 @@ test-postgres: install build
 	[ -n "$$missing" ] || exit 0; \
 	if [ "$$(id -u)" != 0 ]; then echo "Missing:$$missing. Install them (sudo apt-get install$$missing)." >&2; exit 1; fi; \
 	apt-get update -qq; DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing
-	$(CARGO) run --release --locked -p sixfold-tests --bin full -- $(ARGS)
+	$(call run_release,sixfold-tests,full) $(ARGS)
 
 # The releases. Each is unpacked from git history into target/released-COMMIT, and built there unless
 # SIXFOLD_RELEASE_DIR (the last release), SIXFOLD_RELEASE_0_2_DIR or SIXFOLD_RELEASE_0_1_DIR names its binaries.
@@ -408,7 +412,7 @@ released-api: last-release
 
 # Databases and fields of a gigabyte.
 test-large: install build
-	$(CARGO) test --release --locked -p sixfold-tests --test e2e -- large:: hard_values:: --ignored --test-threads=1 --nocapture
+	$(CARGO) test $(PRODUCT) -p sixfold-tests --test e2e -- large:: hard_values:: --ignored --test-threads=1 --nocapture
 
 # The end-to-end suites and the large databases, every volume over many protection groups.
 test-groups: export SIXFOLD_TEST_GROUP_SIZE = 8MB
@@ -420,11 +424,11 @@ test-groups: install-test
 HOURS ?= 2
 REPORT ?= target/soak.md
 soak: install build
-	$(CARGO) run --release --locked -p sixfold-tests --bin soak -- --hours $(HOURS) --report $(REPORT) $(ARGS)
+	$(call run_release,sixfold-tests,soak) --hours $(HOURS) --report $(REPORT) $(ARGS)
 
 bench: install build $(if $(filter mysql,$(ARGS)),install-mysql) $(if $(filter router,$(ARGS)),install-proxies) $(if $(filter backup bandwidth,$(ARGS)),install-bench) \
   $(if $(filter blue-green,$(ARGS)),install-pg18 install-proxies)
-	$(CARGO) run --release --locked -p sixfold-bench -- $(ARGS)
+	$(call run_release,sixfold-bench,sixfold-bench) $(ARGS)
 
 # The proxies that `make bench ARGS=router` compares with. It starts its own; the packaged services stay off.
 install-proxies:
