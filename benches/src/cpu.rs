@@ -21,7 +21,18 @@ struct Process {
 /// # Errors
 /// When /proc cannot be read.
 pub fn seconds_of(roots: &[u32]) -> Result<f64> {
-    let ticks = sum(roots, |_, process| Some(process.ticks))?;
+    seconds_without(roots, &[])
+}
+
+/// The same for each group of roots. A process counts only for its nearest root, since an agent's
+/// children may be in other groups.
+pub(crate) fn seconds_by_group(groups: &[Vec<u32>]) -> Result<Vec<f64>> {
+    let all = groups.concat();
+    groups.iter().map(|roots| seconds_without(roots, &all)).collect()
+}
+
+fn seconds_without(roots: &[u32], other_roots: &[u32]) -> Result<f64> {
+    let ticks = sum(roots, other_roots, |_, process| Some(process.ticks))?;
     // SAFETY: sysconf(3) has no preconditions.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     Ok(ticks as f64 / per_second as f64)
@@ -32,7 +43,7 @@ pub fn seconds_of(roots: &[u32]) -> Result<f64> {
 /// # Errors
 /// When /proc cannot be read.
 pub fn bytes_written_by(roots: &[u32]) -> Result<u64> {
-    sum(roots, |pid, _| {
+    sum(roots, &[], |pid, _| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
     })
@@ -50,7 +61,11 @@ pub fn peak_megabytes(pids: &[u32]) -> Result<f64> {
     })
 }
 
-fn sum(roots: &[u32], value: impl Fn(u32, &Process) -> Option<u64>) -> Result<u64> {
+fn sum(
+    roots: &[u32],
+    other_roots: &[u32],
+    value: impl Fn(u32, &Process) -> Option<u64>,
+) -> Result<u64> {
     let mut processes = BTreeMap::new();
     for entry in std::fs::read_dir("/proc")? {
         let Ok(pid) = entry?.file_name().to_string_lossy().parse::<u32>() else { continue };
@@ -64,8 +79,8 @@ fn sum(roots: &[u32], value: impl Fn(u32, &Process) -> Option<u64>) -> Result<u6
                 return true;
             }
             match processes.get(&pid) {
-                Some(process) => pid = process.parent,
-                None => return false,
+                Some(process) if !other_roots.contains(&pid) => pid = process.parent,
+                _ => return false,
             }
         }
         false
@@ -98,4 +113,20 @@ fn read(pid: u32) -> Option<Process> {
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     let ticks = field(14)? + field(15)? + field(16)? + field(17)?;
     Some(Process { parent: u32::try_from(field(4)?).ok()?, ticks })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_that_is_another_root_is_not_counted_for_its_parent() {
+        let (parent, child) = (std::os::unix::process::parent_id(), std::process::id());
+        let count = |root, other_roots: &[u32]| {
+            sum(&[root], other_roots, |pid, _| Some((pid == child).into())).unwrap()
+        };
+        assert_eq!(count(parent, &[]), 1);
+        assert_eq!(count(parent, &[parent, child]), 0);
+        assert_eq!(count(child, &[parent, child]), 1);
+    }
 }

@@ -134,7 +134,8 @@ fn core_percent(dev: &Sixfold, sample: Duration) -> Result<f64> {
     let (names, pids): (Vec<_>, Vec<_>) =
         processes.iter().filter_map(|it| Some((&it["name"], pid(it)?))).unzip();
     cpu::wait_until_idle(&pids)?;
-    let read = || pids.iter().map(|pid| cpu::seconds_of(&[*pid])).collect::<Result<Vec<_>>>();
+    let groups: Vec<_> = pids.iter().map(|pid| vec![*pid]).collect();
+    let read = || cpu::seconds_by_group(&groups);
     let (before, begun) = (read()?, Instant::now());
     std::thread::sleep(sample);
     let (after, elapsed) = (read()?, begun.elapsed().as_secs_f64());

@@ -15,7 +15,7 @@ struct Sample {
 
 /// CPU time counts until a replica has caught up.
 fn measure(sysbench: Sysbench, system: &System, workload: &str, threads: u32) -> Result<Sample> {
-    let cpu = || system.pids.iter().map(|pids| cpu::seconds_of(pids)).collect::<Result<Vec<_>>>();
+    let cpu = || cpu::seconds_by_group(&system.pids);
     let before = cpu()?;
     let mut load = sysbench.timed(system.ports, workload);
     let text = output(load.arg(format!("--threads={threads}")).arg("run"))?;
