@@ -66,6 +66,8 @@ functions! {
     fn test_options(session: Session, options: i64) -> i64 = c"thd_test_options";
     fn error_number(session: Session) -> c_int = c"thd_get_error_number";
     fn isolation(session: Session) -> c_int = c"thd_tx_isolation";
+    fn id_of(session: *const c_void) -> u64 = c"thd_get_thread_id";
+    fn next_id() -> u64 = c"_Z14next_thread_idv";
 }
 
 /// The session that this thread is running.
@@ -123,6 +125,27 @@ impl Session {
     /// Unique among the open sessions.
     pub fn address(self) -> usize {
         self.0.addr().get()
+    }
+
+    /// Gives it an unused connection id, and returns that. It must have no temporary table yet.
+    pub fn assign_id(self) -> u64 {
+        /// Far more than a session has.
+        const WORDS: u64 = 1 << 14;
+        // The server has only a getter. In an array of indexes, that reads the field's own index.
+        static INDEX: LazyLock<usize> = LazyLock::new(|| {
+            let indexes = Vec::from_iter(0..WORDS);
+            // SAFETY: it reads one word, and follows no pointer.
+            match unsafe { id_of(indexes.as_ptr().cast()) } {
+                index @ 1..WORDS => index as usize,
+                _ => fatal("this build of MariaDB has an unknown layout of sessions"),
+            }
+        });
+        // SAFETY: the session is this thread's, and the word is its id.
+        unsafe {
+            let id = next_id();
+            self.0.cast::<u64>().add(*INDEX).write(id);
+            id
+        }
     }
 
     /// Whether both `foreign_key_checks` and `unique_checks` are off.

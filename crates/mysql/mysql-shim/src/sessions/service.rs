@@ -135,7 +135,10 @@ fn in_session(work: impl FnOnce(Handle)) {
         begin_thread();
         let handle = connect(allocate(null_mut()));
         query(handle, mysql_seam::SESSION_SETTINGS.as_bytes());
-        query(handle, b"SET sql_log_bin = 1");
+        // The service gives every session the id 0, so their temporary tables would share files. A server whose hooks have
+        // not shown the session is refused at its start.
+        let id = SESSION.get().map_or(0, Session::assign_id);
+        query(handle, format!("SET sql_log_bin = 1, pseudo_thread_id = {id}").as_bytes());
         work(handle);
         if !is_stopping() {
             disconnect(handle);
