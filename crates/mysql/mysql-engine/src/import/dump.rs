@@ -10,9 +10,9 @@ use mysql::programs::Programs;
 use mywire::identifier;
 
 use super::checks::{self, USER_TABLES};
-use super::defaults;
 use super::remote::{Address, Remote, Running};
 use super::rows::{self, Load};
+use super::{connect_to_copy, defaults};
 
 /// The dumps before the rows, and the one after them.
 const SYSTEM: &str = "--ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats \
@@ -56,7 +56,7 @@ impl Loader {
 pub(super) fn drop_account(dir: &Path) -> Result<()> {
     let drop =
         format!("SET sql_log_bin = 0; FLUSH PRIVILEGES; DROP USER IF EXISTS {ACCOUNT}@localhost");
-    mysql::connect(dir)?.query(&drop)?;
+    connect_to_copy(dir)?.query(&drop)?;
     Ok(())
 }
 
@@ -133,7 +133,7 @@ fn check_time_zone(remote: &mut Remote, dir: &Path) -> Result<()> {
     let times = "SET STATEMENT time_zone = 'SYSTEM' FOR SELECT CONCAT(FROM_UNIXTIME(1768000000), FROM_UNIXTIME(1784000000))";
     ensure!(
         remote.value("@@GLOBAL.binlog_format")? == "ROW"
-            || mysql::connect(dir)?.query(times)?.value() == Some(&remote.column(times)?.concat()),
+            || connect_to_copy(dir)?.query(times)?.value() == Some(&remote.column(times)?.concat()),
         "the source's host has another time zone, and logs some changes as statements; set TZ to its zone for this command"
     );
     Ok(())
@@ -144,7 +144,7 @@ fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> 
     let password = mysql::random_password()?;
     let create = mysql::define_account(ACCOUNT, "localhost", &mywire::password_hash(&password));
     let grant = format!("GRANT ALL ON *.* TO {ACCOUNT}@localhost WITH GRANT OPTION");
-    mysql::connect(dir)?.query(&format!("SET sql_log_bin = 0; {create}; {grant}"))?;
+    connect_to_copy(dir)?.query(&format!("SET sql_log_bin = 0; {create}; {grant}"))?;
     let mut command = programs.tool(tool)?;
     command.args(["--no-defaults", "--skip-ssl", "--socket=run/mysqld.sock", "--user", ACCOUNT]);
     command.current_dir(dir).env("MYSQL_PWD", password);

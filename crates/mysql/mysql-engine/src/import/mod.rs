@@ -11,6 +11,7 @@ mod replication;
 mod rows;
 
 use std::cell::RefCell;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -119,9 +120,13 @@ impl Source {
     }
 }
 
+fn connect_to_copy(dir: &Path) -> Result<mywire::Client<UnixStream>> {
+    mysql::connect(dir).context("cannot reach the copy's server (run the import again)")
+}
+
 /// Those of the instance's series.
 fn programs_of(dir: &Path) -> Result<Programs> {
-    let series = mysql::connect(dir)?.query("SELECT SUBSTRING_INDEX(VERSION(), '.', 2)")?;
+    let series = connect_to_copy(dir)?.query("SELECT SUBSTRING_INDEX(VERSION(), '.', 2)")?;
     of_series(series.value().unwrap_or_default())
 }
 
@@ -146,11 +151,11 @@ impl ImportSource for Source {
     }
 
     fn is_running(&self, dir: &Path) -> bool {
-        mysql::connect(dir).is_ok()
+        connect_to_copy(dir).is_ok()
     }
 
     fn is_copied(&self, dir: &Path) -> Result<bool> {
-        let status = mysql::connect(dir)?.query("SHOW SLAVE STATUS")?;
+        let status = connect_to_copy(dir)?.query("SHOW SLAVE STATUS")?;
         let Some((host, port)) = status.get("Master_Host").zip(status.get("Master_Port")) else {
             return Ok(false);
         };
@@ -173,7 +178,7 @@ impl ImportSource for Source {
             "SET GLOBAL gtid_slave_pos = {}; CHANGE MASTER TO {master}; START SLAVE",
             quote(&position)
         );
-        mysql::connect(dir)?.query(&follow).map(drop).context("cannot start replication")
+        connect_to_copy(dir)?.query(&follow).map(drop).context("cannot start replication")
     }
 
     fn progress(&self, dir: &Path) -> Result<String> {
@@ -246,7 +251,7 @@ impl ImportSource for Source {
     }
 
     fn settle(&self, dir: &Path, wait: &dyn Fn() -> Result<()>) -> Result<String> {
-        let (mut remote, mut local) = (self.connect()?, mysql::connect(dir)?);
+        let (mut remote, mut local) = (self.connect()?, connect_to_copy(dir)?);
         let cutover = self.take_cutover(dir, &mut remote, wait)?;
         let position = cutover.position.clone();
         let reached = format!("SELECT MASTER_GTID_WAIT({}, 0)", quote(&position));

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use mysql::compare::Sql as _;
 use mywire::{Rows, quote};
 
+use super::connect_to_copy;
 use super::remote::Place;
 
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
@@ -28,7 +29,7 @@ pub(super) struct Status(Rows);
 impl Status {
     /// Fails if it has stopped for good.
     pub fn of(dir: &Path) -> Result<Status> {
-        let status = Status(mysql::connect(dir)?.query("SHOW SLAVE STATUS")?);
+        let status = Status(connect_to_copy(dir)?.query("SHOW SLAVE STATUS")?);
         if matches!(status.get("Slave_IO_Running"), "No" | "") {
             return Err(status.failure("Last_IO_Error"));
         }
@@ -85,7 +86,10 @@ impl Status {
 
 /// The log goes on arriving.
 pub(super) fn pause(dir: &Path) -> Result<()> {
-    mysql::connect(dir)?.rows("STOP SLAVE SQL_THREAD").map(drop).context("cannot pause replication")
+    connect_to_copy(dir)?
+        .rows("STOP SLAVE SQL_THREAD")
+        .map(drop)
+        .context("cannot pause replication")
 }
 
 /// How a row that does not fit is treated.
@@ -105,7 +109,7 @@ pub(super) fn resume(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<
         "SET GLOBAL slave_exec_mode = {mode}; START SLAVE SQL_THREAD {}",
         until.unwrap_or_default()
     );
-    mysql::connect(dir)?.rows(&start).map(drop).context("cannot resume replication")
+    connect_to_copy(dir)?.rows(&start).map(drop).context("cannot resume replication")
 }
 
 /// Undoes what a comparison has left, also one that was killed. It does not go past an error.
@@ -117,4 +121,16 @@ pub(super) fn keep_going(dir: &Path) -> Result<()> {
         pause(dir).and_then(|()| resume(dir, Rigor::Stop, None))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_server_is_named_as_the_cause() -> Result<()> {
+        let error = Status::of(tempfile::tempdir()?.path()).err().context("no error")?;
+        assert!(error.to_string().contains("the copy's server"), "{error:#}");
+        Ok(())
+    }
 }

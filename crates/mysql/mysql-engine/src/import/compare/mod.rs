@@ -23,6 +23,7 @@ use mysql::programs::Programs;
 use plan::Plan;
 use table::{CHUNK_ROWS, Pair};
 
+use super::connect_to_copy;
 use super::remote::{Address, Place, Remote, STILL_WRITTEN};
 use super::replication::{self, Rigor, Status};
 
@@ -46,7 +47,7 @@ pub(super) struct Turn {
 impl Turn {
     /// `None` if another command keeps it for a second.
     pub fn take(dir: &Path) -> Result<Option<Turn>> {
-        let mut session = mysql::connect(dir)?;
+        let mut session = connect_to_copy(dir)?;
         if session.query("SELECT GET_LOCK('sixfold import', 1)")?.value() != Some("1") {
             return Ok(None);
         }
@@ -55,7 +56,7 @@ impl Turn {
     }
 
     pub fn save(&self, dir: &Path) -> Result<()> {
-        self.plan.save(&mut mysql::connect(dir)?)
+        self.plan.save(&mut connect_to_copy(dir)?)
     }
 
     /// Removes the plan from the copy, which is about to be cloned.
@@ -66,7 +67,7 @@ impl Turn {
                 quoted(&entry.name)
             );
         }
-        Plan::remove(&mut mysql::connect(dir)?)
+        Plan::remove(&mut connect_to_copy(dir)?)
     }
 
     /// How far the first pass is, until it has ended.
@@ -193,7 +194,7 @@ impl Comparer<'_> {
             }
         }
         self.compare_due(&place, &mut whole)?;
-        let (plan, mut local) = (&mut self.turn.plan, mysql::connect(self.dir)?);
+        let (plan, mut local) = (&mut self.turn.plan, connect_to_copy(self.dir)?);
         let surplus = objects::drop_surplus(
             &mut local,
             &plan.tables.iter().map(|entry| &entry.name).collect(),
@@ -321,7 +322,7 @@ impl Comparer<'_> {
         self.source.rows(&format!("SELECT 1 FROM {} LIMIT 0", quoted(&table.name)))?;
         let is_calm =
             self.findings(place)?.is_some_and(|found| !found.has_ddl && !found.changes.is_opaque);
-        Ok(is_calm && mysql::connect(self.dir)?.rows("XA RECOVER")?.is_empty())
+        Ok(is_calm && connect_to_copy(self.dir)?.rows("XA RECOVER")?.is_empty())
     }
 
     fn compare(&mut self, index: usize, place: &Place, deadline: Option<Instant>) -> Result<Ended> {

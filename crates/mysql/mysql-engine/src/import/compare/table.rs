@@ -7,11 +7,11 @@ use mysql::compare::{Chunk, Column, Sql as _, Table, TableName, quoted};
 use mysql::programs::Programs;
 use mywire::quote;
 
-use crate::import::defaults;
 use crate::import::dump::{self, Loader};
 use crate::import::remote::{Address, Remote};
 use crate::import::replication::Lasting;
 use crate::import::rows::{self, BEFORE_LOADING};
+use crate::import::{connect_to_copy, defaults};
 
 pub(super) const CHUNK_ROWS: u64 = 20_000;
 /// The parts of a definition that depend on neither engine nor series: a view, its fields and a condition for its rows.
@@ -53,7 +53,7 @@ pub(super) struct Pair<'a> {
 
 impl Pair<'_> {
     fn local(&self) -> Result<mywire::Client<std::os::unix::net::UnixStream>> {
-        let mut session = mysql::connect(self.dir)?;
+        let mut session = connect_to_copy(self.dir)?;
         session.query(mysql::compare::SETTINGS)?;
         Ok(session)
     }
