@@ -29,7 +29,7 @@ storage nodes, summed over all copies.")]
   sixfold volume create orders --group-size 1GB --limit 50GB
   sixfold cluster create orders --existing-volume")]
     Create(CreateArgs),
-    /// Make an instant copy of a volume that shares its page files.
+    /// Make a copy of a volume that shares its page files.
     #[command(after_help = "Examples:
   sixfold volume clone main experiment
   sixfold cluster create experiment --existing-volume
