@@ -82,7 +82,7 @@ fn lose_the_cache_and_fail_over(series: &str) -> Result<()> {
     }
     root.query("DROP TABLE z")?;
     writer::check_table_options(&mut root)?;
-    service::check_temporary_tables(cluster.writer_port())?;
+    service::check(cluster.writer_port())?;
     verify(&cluster)?;
 
     let mut ledger = Ledger::start(cluster.writer_port(), 2)?;

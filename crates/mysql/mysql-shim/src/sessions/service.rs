@@ -56,6 +56,7 @@ functions! {
     fn next_row(result: Handle) -> *const *const u8 = c"server_mysql_fetch_row";
     fn lengths(result: Handle) -> *const usize = c"server_mysql_fetch_lengths";
     fn set_current(session: Option<Session>) = c"_Z15set_current_thdP3THD";
+    fn end_statement(session: Session) = c"_ZN3THD13end_statementEv";
     fn reset(session: Session, clears_error: bool) = c"_ZN3THD22reset_for_next_commandEb";
 }
 
@@ -195,6 +196,7 @@ unsafe fn query(handle: Handle, statement: &[u8]) -> Reply {
         // The service leaves out what the server does between a client's statements.
         if let Some(session) = SESSION.get() {
             set_current(Some(session));
+            end_statement(session);
             reset(session, true);
             set_current(None);
         }
