@@ -186,6 +186,27 @@ fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+/// The failed promotion leaves a timeline without any record of its server.
+#[test]
+fn a_replica_keeps_its_sessions_when_the_promotion_of_another_fails() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
+    let mut session = connect_to(port_of(&cluster, "replica-2")?)?;
+    let startup = "select pid from pg_stat_activity where backend_type = 'startup'";
+    let replay: i32 = connect_to(port_of(&cluster, "replica-1")?)?.query_one(startup, &[])?.get(0);
+    signal(replay.cast_unsigned(), libc::SIGSTOP);
+    let failover = cluster.try_sixfold(&["failover", "--target", "replica-1"])?;
+    let said = String::from_utf8_lossy(&failover.stderr);
+    ensure!(said.contains("promotion of") && said.contains("is now the writer"), "{said}");
+
+    ledger::connect(&[cluster.writer_port()])?.batch_execute("create table later()")?;
+    let begun = Instant::now();
+    while session.query("select from pg_class where relname = 'later'", &[])?.is_empty() {
+        ensure!(begun.elapsed() < PATIENCE, "replica-2 does not follow");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
 #[test]
 fn a_replica_that_took_over_writes_on_when_its_daemon_alone_dies() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;

@@ -9,11 +9,11 @@
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use pgwal::build::{opening_segments_for, shutdown_checkpoint_for};
+use pgwal::build::shutdown_checkpoint_for;
 use pgwal::control_file::DbState;
 use pgwal::layout::{SEGMENT_SIZE_DEFAULT, segment_name};
 use pgwal::slru::{FIRST_NORMAL_XID, xid_precedes};
-use pgwal::{CheckPoint, ControlFile, Record};
+use pgwal::{CheckPoint, ControlFile, Record, SegmentBuilder};
 use types::{History, Lsn, Span, Timeline};
 
 use crate::bootstrap::timelines::{branches, checkpoint_end, history_files};
@@ -70,26 +70,28 @@ pub fn start_point(
         );
     }
     let next_xid = counters.next_xid.max(next_xid);
-    let wanted = CheckPoint {
+    let (version, timeline) = (template.version(), branches.current);
+    let mut segments =
+        SegmentBuilder::for_version(version, timeline, template.system_id, segment_size, vdl.end);
+    // If the last writer ended before its server wrote anything, this is the first record of its timeline. A standby
+    // panics unless that record names the timeline that it leaves.
+    let switch = branches.switches.last().filter(|switch| switch.at == vdl.end);
+    let checkpoint = CheckPoint {
+        redo: segments.next_start(),
+        timeline,
+        prev_timeline: switch.map_or(timeline, |switch| switch.from),
+        oldest_active_xid: 0,
         next_xid,
         newest_commit_ts_xid: newest_stamped(counters, next_xid),
         full_page_writes: false,
         time: now,
         ..*counters
     };
-    let (segments, span, checkpoint) = opening_segments_for(
-        template.version(),
-        branches.current,
-        template.system_id,
-        segment_size,
-        vdl.end,
-        vdl.start,
-        &wanted,
-    );
+    let bytes = shutdown_checkpoint_for(template.dialect(), &checkpoint, vdl.start);
+    let span = segments.push(&bytes);
     if span.end != checkpoint_end(vdl.end, segment_size) {
         bail!("the checkpoint at {span} is not at the timeline switch");
     }
-    let bytes = shutdown_checkpoint_for(template.dialect(), &checkpoint, vdl.start);
     let record = Record::parse(span, bytes).context("the synthesized checkpoint")?;
     let control = ControlFile {
         state: DbState::ShutDown,
@@ -113,7 +115,7 @@ pub fn start_point(
         track_commit_timestamp: commit_timestamps,
         ..template.clone()
     };
-    let wal = segments.into_iter().map(|segment| {
+    let wal = segments.finish().into_iter().map(|segment| {
         let number = segment.start.0 / u64::from(segment_size);
         (segment_name(branches.current, number, segment_size), segment.bytes)
     });
