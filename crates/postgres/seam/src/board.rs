@@ -12,6 +12,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use crate::eviction_wait::EvictionWait;
 use crate::life::Life;
 use crate::pace::BulkPace;
 use crate::slot::Slot;
@@ -26,8 +27,11 @@ const VERSION: u32 = 4;
 const OVERFLOW: u32 = 1 << 16;
 /// Set beside [`NoRoom::Cache`] while eviction may yet make room.
 const EVICTING: u32 = 1 << 16;
-/// How long a file's growth waits for that, and how often it looks.
-const EVICTION_PATIENCE_MILLISECONDS: u64 = 30_000;
+/// The bits above it say by how many units the cache exceeds its limit.
+const SURPLUS_SHIFT: u32 = 17;
+const SURPLUS: u32 = u32::MAX << SURPLUS_SHIFT;
+const SURPLUS_UNIT_BYTES: u64 = 8 << 20;
+/// How often a file's growth looks whether there is room.
 const EVICTION_LOOK_MILLISECONDS: u32 = 5;
 /// How long a waiter sleeps before it looks at the fence again and wakes the driver once more.
 const RECHECK_MILLISECONDS: u32 = 200;
@@ -343,12 +347,15 @@ impl Board {
         };
     }
 
-    /// Says whether the cache is at its limit, and whether growth is then to wait for eviction (rule H19).
+    /// Says by how many bytes the cache exceeds its limit, if it is full, and whether growth is then to wait for eviction (rule H19).
     #[doc(hidden)]
-    pub fn set_cache_full(&self, is_full: bool, is_evicting: bool) {
+    pub fn set_cache_full(&self, surplus: Option<u64>, is_evicting: bool) {
         let cache = NoRoom::Cache as u32;
-        let bits = if is_full { cache | (u32::from(is_evicting) * EVICTING) } else { 0 };
-        let replace = |word| Some(word & !(cache | EVICTING) | bits);
+        let bits = surplus.map_or(0, |bytes| {
+            let units = (bytes / SURPLUS_UNIT_BYTES).min((SURPLUS >> SURPLUS_SHIFT).into()) as u32;
+            cache | (u32::from(is_evicting) * EVICTING) | (units << SURPLUS_SHIFT)
+        });
+        let replace = |word| Some(word & !(cache | EVICTING | SURPLUS) | bits);
         self.no_room.fetch_update(SeqCst, SeqCst, replace).ok(); // it always has a value
     }
 
@@ -356,11 +363,11 @@ impl Board {
     #[doc(hidden)]
     #[must_use]
     pub fn await_room(&self) -> bool {
-        let deadline = sys::uptime() + EVICTION_PATIENCE_MILLISECONDS;
+        let mut wait = EvictionWait::begin(sys::uptime());
         loop {
             let word = self.no_room.load(SeqCst);
-            let may_end = word == NoRoom::Cache as u32 | EVICTING && !self.is_fenced();
-            if !may_end || sys::uptime() >= deadline {
+            let may_end = word & !SURPLUS == NoRoom::Cache as u32 | EVICTING && !self.is_fenced();
+            if !may_end || wait.has_expired(word >> SURPLUS_SHIFT, sys::uptime()) {
                 return word == 0;
             }
             sys::sleep(EVICTION_LOOK_MILLISECONDS);

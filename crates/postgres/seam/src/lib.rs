@@ -23,6 +23,7 @@ pub mod board;
 pub mod buffers;
 #[doc(hidden)]
 pub mod bypass;
+mod eviction_wait;
 pub mod instance;
 mod life;
 #[doc(hidden)]

@@ -40,7 +40,7 @@ impl Measured {
             tracing::debug!(%error, "cannot release preallocated blocks");
         }
         let full = resident >= cache_limit;
-        claimants.board().set_cache_full(full, !is_stuck);
+        claimants.board().set_cache_full(resident.checked_sub(cache_limit), !is_stuck);
         stats.resident_bytes.store(resident, Relaxed);
         stats.full.store(u64::from(full), Relaxed);
         Ok(Measured { at, files: names.len(), grown_blocks })

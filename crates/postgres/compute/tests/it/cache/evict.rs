@@ -275,7 +275,7 @@ fn growth_is_refused_at_once_when_unlogged_tables_fill_the_cache() {
         for _ in (0..2_000).take_while(|_| !growth.is_finished()) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        world.board.set_cache_full(false, false);
+        world.board.set_cache_full(None, false);
         assert!(!growth.join().expect("no panic"));
     });
 }
