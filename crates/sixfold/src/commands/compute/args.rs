@@ -143,8 +143,9 @@ pub(crate) struct Tuning {
     /// Target size of the local page cache [default: 8GB].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_size: Option<u64>,
-    /// Hard limit of the cache. Tables wait for eviction there; if nothing can be evicted, as while a GIN index
-    /// is built, statements fail with "no space left" [default: the disk's free space].
+    /// Cache size at which growing tables wait for eviction; writes to existing pages can exceed it. If nothing
+    /// can be evicted, as while a GIN index is built, statements fail with "no space left"
+    /// [default: the disk's free space].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_limit: Option<u64>,
     /// Let replicas accept writes and forward them to the writer [default: off].
