@@ -162,7 +162,7 @@ fn one_transaction_of_three_gigabytes_through_a_cache_of_256_mb() -> Result<()> 
             "{step}: {seconds} s; peak MiB: cache {cache}, command IDs {ids}, temporary files \
              {temporary}, WAL {wal}, the daemon's memory {memory}"
         );
-        // The limit stops growth; shared buffers are still written, and a measurement takes time.
+        // At the limit, shared buffers are still written, though slowly.
         ensure!(cache * MIB < LIMIT * 3 / 2 && ids < 128 && memory < 512, "that is too much");
         begun = Instant::now();
         Ok(())

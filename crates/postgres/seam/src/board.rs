@@ -9,10 +9,12 @@
 //! it begins; the driver publishes in `flushed` a count it read *before* it read the log, once every
 //! complete record it found is durable.
 
+mod room;
+
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use crate::eviction_wait::EvictionWait;
+use crate::cache_budget::CacheBudget;
 use crate::life::Life;
 use crate::pace::BulkPace;
 use crate::slot::Slot;
@@ -25,14 +27,6 @@ const MAGIC: u64 = 0x4452_414f_4258_4953;
 const VERSION: u32 = 4;
 /// Set in the version while the driver holds pages in memory, so that older drivers refuse the board then.
 const OVERFLOW: u32 = 1 << 16;
-/// Set beside [`NoRoom::Cache`] while eviction may yet make room.
-const EVICTING: u32 = 1 << 16;
-/// The bits above it say by how many units the cache exceeds its limit.
-const SURPLUS_SHIFT: u32 = 17;
-const SURPLUS: u32 = u32::MAX << SURPLUS_SHIFT;
-const SURPLUS_UNIT_BYTES: u64 = 8 << 20;
-/// How often a file's growth looks whether there is room.
-const EVICTION_LOOK_MILLISECONDS: u32 = 5;
 /// How long a waiter sleeps before it looks at the fence again and wakes the driver once more.
 const RECHECK_MILLISECONDS: u32 = 200;
 /// Places for processes that hold claims; also the number of owners a map word can name.
@@ -134,6 +128,7 @@ struct WalLine {
     requested: AtomicU64,
     timeline: AtomicU32,
     driver_asleep: AtomicU32,
+    cache_budget: CacheBudget,
 }
 
 /// Written by the driver.
@@ -146,8 +141,8 @@ struct FlushLine {
     bulk_pace: BulkPace,
 }
 
-// Boards of version 4 without the pace have padding in its place.
-const _: () = assert!(size_of::<FlushLine>() == 64);
+// Boards of version 4 without the pace or the budget have padding in their places.
+const _: () = assert!(size_of::<FlushLine>() == 64 && size_of::<WalLine>() == 64);
 
 /// A mapped board; boards stay mapped for the life of the process.
 pub type SharedBoard = &'static Board;
@@ -337,41 +332,6 @@ impl Board {
     pub fn may_commit(&self) -> bool {
         let until = self.replay.commits_until.load(SeqCst);
         until == 0 || sys::uptime() < until
-    }
-
-    /// Tells writes that would grow a relation to fail with ENOSPC, or not to for this reason.
-    pub fn set_no_room(&self, why: NoRoom, full: bool) {
-        match full {
-            true => self.no_room.fetch_or(why as u32, SeqCst),
-            false => self.no_room.fetch_and(!(why as u32), SeqCst),
-        };
-    }
-
-    /// Says by how many bytes the cache exceeds its limit, if it is full, and whether growth is then to wait for eviction (rule H19).
-    #[doc(hidden)]
-    pub fn set_cache_full(&self, surplus: Option<u64>, is_evicting: bool) {
-        let cache = NoRoom::Cache as u32;
-        let bits = surplus.map_or(0, |bytes| {
-            let units = (bytes / SURPLUS_UNIT_BYTES).min((SURPLUS >> SURPLUS_SHIFT).into()) as u32;
-            cache | (u32::from(is_evicting) * EVICTING) | (units << SURPLUS_SHIFT)
-        });
-        let replace = |word| Some(word & !(cache | EVICTING | SURPLUS) | bits);
-        self.no_room.fetch_update(SeqCst, SeqCst, replace).ok(); // it always has a value
-    }
-
-    /// Waits while eviction is making room. Returns whether files may grow.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn await_room(&self) -> bool {
-        let mut wait = EvictionWait::begin(sys::uptime());
-        loop {
-            let word = self.no_room.load(SeqCst);
-            let may_end = word & !SURPLUS == NoRoom::Cache as u32 | EVICTING && !self.is_fenced();
-            if !may_end || wait.has_expired(word >> SURPLUS_SHIFT, sys::uptime()) {
-                return word == 0;
-            }
-            sys::sleep(EVICTION_LOOK_MILLISECONDS);
-        }
     }
 
     /// Says whether the driver holds written blocks in its memory, for lack of disk space (rule H13).

@@ -23,6 +23,8 @@ pub mod board;
 pub mod buffers;
 #[doc(hidden)]
 pub mod bypass;
+#[doc(hidden)]
+pub mod cache_budget;
 mod eviction_wait;
 pub mod instance;
 mod life;

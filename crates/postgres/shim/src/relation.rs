@@ -109,6 +109,8 @@ pub fn write(
         reserve::admit(fd, name, piece.offset.saturating_add(piece.bytes))?;
         let blocks = piece.first()..piece.first() + piece.count();
         map.make_room_for(blocks.clone())?;
+        let takes_space = |block: &u32| map.is_untouched(*block) || map.state(*block).is_absent();
+        reserve::pace(blocks.clone().filter(takes_space))?;
         let grown = blocks.filter(|block| map.is_untouched(*block)).count() as u64;
         if grown > 0 {
             board.count_grown(grown);

@@ -90,6 +90,14 @@ pub fn admit(fd: c_int, name: &SegmentName, end: u64) -> Result<(), i32> {
     if drawn.is_some() || process::board()?.await_room() { Ok(()) } else { Err(libc::ENOSPC) }
 }
 
+/// Slows down a process that adds these blocks to a cache at its limit (`seam` H22). Eviction may be waiting for replay.
+pub fn pace(blocks: impl Iterator) -> Result<(), i32> {
+    if !replay::in_recovery() {
+        process::board()?.cache_budget().spend(blocks);
+    }
+    Ok(())
+}
+
 /// Whether [`admit`] would refuse.
 pub fn refuses(fd: c_int, name: &SegmentName, end: u64) -> bool {
     let fits = |bytes: u64| {

@@ -146,6 +146,7 @@ pub fn outgrow(
     after("pg_restore --single-transaction")?;
     let restored = answers(&mut cluster.connect_to_database("restored")?, &[SUMS])?;
     same("the restored table", &restored, &sums)?;
+    after("the restored table's first scan")?;
     sound(cluster)
 }
 

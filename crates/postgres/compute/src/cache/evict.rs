@@ -143,7 +143,7 @@ impl Evictor {
             let relieved = self.relieve(&supplier);
             let turned = if self.everything {
                 self.evict_everything()
-            } else if self.is_far_below_limits() {
+            } else if !self.is_over_budget() && self.is_far_below_limits() {
                 Ok(Evicted::default())
             } else {
                 self.turn()
@@ -170,7 +170,8 @@ impl Evictor {
                 (Err(_), Some(_)) => {}
             }
             let paused = Instant::now();
-            let is_called = || stop.load(Ordering::SeqCst) || supplier.is_wanted();
+            let is_called =
+                || stop.load(Ordering::SeqCst) || supplier.is_wanted() || self.is_over_budget();
             while paused.elapsed() < pause && !self.stats.is_crowded(0) && !is_called() {
                 std::thread::sleep(GLANCE);
             }
@@ -178,6 +179,12 @@ impl Evictor {
                 std::thread::sleep(GLANCE);
             }
         }
+        self.claimants.board().cache_budget().set(None);
+    }
+
+    /// Whether writes are pausing until the next measurement (`seam` H22).
+    fn is_over_budget(&self) -> bool {
+        self.claimants.board().cache_budget().is_exceeded()
     }
 
     /// Serves those who wait for disk space, drops unused command IDs, empties the overflow and fills the reserve.
@@ -272,9 +279,10 @@ impl Evictor {
     /// The cache's size. Growth is refused, and allowed again, only after a measurement.
     pub(super) fn size(&mut self) -> Result<u64, EvictError> {
         let limit = self.limits.cache_limit;
+        let is_full = CacheStats::get(&self.stats.full) != 0 || self.is_over_budget();
         let recent = self.measured.as_mut().filter(|last| last.at.elapsed() < last.pause());
         match recent.map(|last| last.estimate(&self.claimants, &self.stats)) {
-            Some(bytes) if bytes < limit && CacheStats::get(&self.stats.full) == 0 => Ok(bytes),
+            Some(bytes) if bytes < limit && !is_full => Ok(bytes),
             _ => {
                 let is_stuck = self.is_stuck();
                 self.measured = Some(Measured::now(&self.claimants, &self.stats, limit, is_stuck)?);

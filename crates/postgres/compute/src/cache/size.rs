@@ -41,6 +41,11 @@ impl Measured {
         }
         let full = resident >= cache_limit;
         claimants.board().set_cache_full(resident.checked_sub(cache_limit), !is_stuck);
+        let has_budget = cache_limit != u64::MAX && !(full && is_stuck);
+        claimants
+            .board()
+            .cache_budget()
+            .set(has_budget.then(|| cache_limit.saturating_sub(resident)));
         stats.resident_bytes.store(resident, Relaxed);
         stats.full.store(u64::from(full), Relaxed);
         Ok(Measured { at, files: names.len(), grown_blocks })

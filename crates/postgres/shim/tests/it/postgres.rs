@@ -199,6 +199,32 @@ fn growth_past_the_limit_is_postgresql_s_own_error_and_harms_nothing() {
 }
 
 #[test]
+fn new_and_absent_blocks_count_against_the_cache_budget() {
+    let mut world = World::make(54_909);
+    world.start_driver();
+    let server = world.start_server();
+    let exceeds_budget = |sql: &str| {
+        let budget = world.board.cache_budget();
+        budget.set(Some(15 * seam::BLOCK_BYTES));
+        world.psql(sql);
+        world.psql("checkpoint");
+        budget.is_exceeded()
+    };
+    world.psql("create table t (n int) with (autovacuum_enabled = off)");
+    assert!(exceeds_budget("insert into t select generate_series(1, 10000)"));
+    assert!(!exceeds_budget("delete from t where n % 100 = 0"));
+    // The pages stay in shared buffers, so they are written without being fetched.
+    world.store_everything();
+    let path = world.psql("select pg_relation_filepath('t')");
+    let seam::FileKind::Relation(name) = seam::classify(path.as_bytes()) else { panic!("{path}") };
+    let map = seam::Map::open(world.instance, &name).expect("readable").expect("exists");
+    (0..40).for_each(|block| map.make_absent(block));
+    assert!(exceeds_budget("delete from t where n % 100 = 1"));
+    assert_eq!(world.psql("select count(*) from t"), "9800");
+    world.stop_server(server);
+}
+
+#[test]
 fn programs_outside_the_data_directory_are_unharmed() {
     let world = World::make(54_906);
     let scratch = world.root.path().join("run");

@@ -257,6 +257,21 @@ fn growth_is_refused_past_the_limit_and_allowed_again_below_it() {
 }
 
 #[test]
+fn the_budget_is_the_room_below_the_limit_unless_eviction_is_stuck() {
+    let world = World::present(100);
+    let budget = world.board.cache_budget();
+    let exceeds = |blocks| {
+        budget.spend(0..blocks);
+        budget.is_exceeded()
+    };
+    world.log.routed.store(0, SeqCst); // everything is pinned
+    world.evictor(50 * 8192, 120 * 8192).turn().expect("nothing to do");
+    assert!(!exceeds(15) && exceeds(6));
+    world.evictor(50 * 8192, 90 * 8192).turn().expect("nothing to do");
+    assert!(!exceeds(1));
+}
+
+#[test]
 fn growth_is_refused_at_once_when_unlogged_tables_fill_the_cache() {
     let world = World::present(2);
     let unlogged = SegmentName { relation: 20_000, ..NAME };
