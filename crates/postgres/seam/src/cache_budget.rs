@@ -28,6 +28,12 @@ impl CacheBudget {
         self.valid_until.store(bytes.map_or(0, |_| now + VALID_MILLISECONDS), SeqCst);
     }
 
+    /// Whether there is a budget, perhaps an expired one.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.valid_until.load(SeqCst) != 0
+    }
+
     /// Whether more has been added than it allows.
     #[must_use]
     pub fn is_exceeded(&self) -> bool {
@@ -36,10 +42,8 @@ impl CacheBudget {
 
     /// Counts blocks that are about to be added, and pauses for each one beyond the budget.
     pub fn spend(&self, blocks: impl Iterator) {
-        if self.valid_until.load(SeqCst) != 0 {
-            let beyond = blocks.filter(|_| !self.take(sys::uptime()));
-            beyond.for_each(|_| sys::sleep(PAUSE_MILLISECONDS));
-        }
+        let beyond = blocks.filter(|_| !self.take(sys::uptime()));
+        beyond.for_each(|_| sys::sleep(PAUSE_MILLISECONDS));
     }
 
     /// Counts one block. Returns whether it may be added at once.

@@ -58,7 +58,6 @@ fn allocate(fd: c_int, offset: off_t, bytes: off_t) -> c_int {
         Meaning::Nothing => plain(),
         Meaning::Relation(name, Some(map)) => {
             reserve::admit(fd, &name, offset.saturating_add(bytes).unsigned_abs())?;
-            reserve::pace(0..bytes / seam::BLOCK_BYTES.cast_signed())?;
             space::with_room(|| {
                 crate::pacing::pause_if_due(bytes.unsigned_abs());
                 if let Some(extent) = relation::extent(offset, usize::try_from(bytes).unwrap_or(0))

@@ -90,10 +90,12 @@ pub fn admit(fd: c_int, name: &SegmentName, end: u64) -> Result<(), i32> {
     if drawn.is_some() || process::board()?.await_room() { Ok(()) } else { Err(libc::ENOSPC) }
 }
 
-/// Slows down a process that adds these blocks to a cache at its limit (`seam` H22). Eviction may be waiting for replay.
+/// Slows down a session that adds these blocks to a cache at its limit (`seam` H22). Auxiliary processes go on: eviction
+/// may be waiting for replay, and a shutdown's checkpoint has a deadline.
 pub fn pace(blocks: impl Iterator) -> Result<(), i32> {
-    if !replay::in_recovery() {
-        process::board()?.cache_budget().spend(blocks);
+    let budget = process::board()?.cache_budget();
+    if budget.is_set() && symbols::serves_a_client() {
+        budget.spend(blocks);
     }
     Ok(())
 }

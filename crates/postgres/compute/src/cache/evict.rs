@@ -170,8 +170,11 @@ impl Evictor {
                 (Err(_), Some(_)) => {}
             }
             let paused = Instant::now();
-            let is_called =
-                || stop.load(Ordering::SeqCst) || supplier.is_wanted() || self.is_over_budget();
+            let is_called = || {
+                stop.load(Ordering::SeqCst)
+                    || supplier.is_wanted()
+                    || (failing_since.is_none() && self.is_over_budget())
+            };
             while paused.elapsed() < pause && !self.stats.is_crowded(0) && !is_called() {
                 std::thread::sleep(GLANCE);
             }

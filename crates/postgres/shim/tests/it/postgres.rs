@@ -199,27 +199,36 @@ fn growth_past_the_limit_is_postgresql_s_own_error_and_harms_nothing() {
 }
 
 #[test]
-fn new_and_absent_blocks_count_against_the_cache_budget() {
+fn new_and_absent_blocks_that_a_session_writes_count_against_the_cache_budget() {
+    const FLUSH: &str = "select pg_prewarm('filler') from generate_series(1, 6)";
     let mut world = World::make(54_909);
     world.start_driver();
     let server = world.start_server();
+    world.psql("alter system set bgwriter_lru_maxpages = 0");
+    world.psql("alter system set autovacuum = off");
+    world.psql(
+        "select pg_reload_conf(); create extension pg_prewarm;
+         create table filler as select generate_series(1, 100000);
+         create table t (n int)",
+    );
     let exceeds_budget = |sql: &str| {
         let budget = world.board.cache_budget();
         budget.set(Some(15 * seam::BLOCK_BYTES));
         world.psql(sql);
-        world.psql("checkpoint");
         budget.is_exceeded()
     };
-    world.psql("create table t (n int) with (autovacuum_enabled = off)");
     assert!(exceeds_budget("insert into t select generate_series(1, 10000)"));
-    assert!(!exceeds_budget("delete from t where n % 100 = 0"));
-    // The pages stay in shared buffers, so they are written without being fetched.
-    world.store_everything();
+    assert!(!exceeds_budget(FLUSH));
+
     let path = world.psql("select pg_relation_filepath('t')");
     let seam::FileKind::Relation(name) = seam::classify(path.as_bytes()) else { panic!("{path}") };
     let map = seam::Map::open(world.instance, &name).expect("readable").expect("exists");
-    (0..40).for_each(|block| map.make_absent(block));
-    assert!(exceeds_budget("delete from t where n % 100 = 1"));
+    // A slow checkpoint would make a shutdown miss its deadline.
+    for (remainder, flush, counts) in [(0, FLUSH, true), (1, "checkpoint", false)] {
+        world.psql(&format!("delete from t where n % 100 = {remainder}"));
+        (0..40).for_each(|block| map.make_absent(block));
+        assert_eq!(exceeds_budget(flush), counts, "{flush}");
+    }
     assert_eq!(world.psql("select count(*) from t"), "9800");
     world.stop_server(server);
 }

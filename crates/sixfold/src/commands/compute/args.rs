@@ -143,7 +143,7 @@ pub(crate) struct Tuning {
     /// Target size of the local page cache [default: 8GB].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub cache_size: Option<u64>,
-    /// Cache size at which growing tables wait for eviction; other writes slow down there. If nothing
+    /// Cache size at which growing tables wait for eviction; checkpoints and replay can exceed it. If nothing
     /// can be evicted, as while a GIN index is built, statements fail with "no space left"
     /// [default: the disk's free space].
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
