@@ -162,7 +162,7 @@ fn one_transaction_of_three_gigabytes_through_a_cache_of_256_mb() -> Result<()> 
             "{step}: {seconds} s; peak MiB: cache {cache}, command IDs {ids}, temporary files \
              {temporary}, WAL {wal}, the daemon's memory {memory}"
         );
-        // At the limit, shared buffers are still written, though slowly.
+        // At the limit, sessions only slow down, and checkpoints go on.
         ensure!(cache * MIB < LIMIT * 3 / 2 && ids < 128 && memory < 512, "that is too much");
         begun = Instant::now();
         Ok(())

@@ -3,7 +3,7 @@
 /// Without progress.
 const PATIENCE_MILLISECONDS: u64 = 30_000;
 
-/// Writes to existing pages can take the cache far beyond its limit, so the time starts again whenever the surplus is smaller
+/// A checkpoint can take the cache far beyond its limit, so the time starts again whenever the surplus is smaller
 /// than ever before in this wait. That can happen only a finite number of times.
 pub(crate) struct EvictionWait {
     least_surplus: u32,
