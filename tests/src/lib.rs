@@ -21,6 +21,7 @@ pub use faults::{
 pub use workloads::{ledger, tools};
 
 pub use clocks::Clocks;
+pub use cluster::pgbouncer::{PgBouncer, pgbouncers};
 pub use cluster::{Cluster, Options, rounds};
 pub use deployment::Deployment;
 pub use etcd::Etcd;

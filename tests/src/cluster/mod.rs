@@ -13,6 +13,7 @@ pub mod instance;
 pub mod kubernetes;
 pub mod minio;
 pub mod minors;
+pub mod pgbouncer;
 mod ports;
 mod processes;
 pub mod rds;
