@@ -293,7 +293,7 @@ install-mysql:
 	$(call apt_install,$$missing)
 
 # Debian 13's MariaDB, beside the host's own.
-.PHONY: install-mariadb-11.8 lint-shell
+.PHONY: install-mariadb-11.8
 MARIADB_11 := $(PG_HOME)/mariadb-11.8
 test test-full test-mariadb install-mariadb-11.8: export SIXFOLD_MARIADBD_11_8 ?= $(MARIADB_11)/usr/sbin/mariadbd
 install-test: install-mariadb-11.8
@@ -302,10 +302,23 @@ install-mariadb-11.8:
 	if ! command -v patchelf >/dev/null; then $(call apt_install,patchelf debian-archive-keyring); fi; \
 	echo "installing MariaDB 11.8"; \
 	tests/shell/install-mariadb trixie $(MARIADB_11) || $(UNAVAILABLE)
+
+# Debian 13's PgBouncer, beside the host's own.
+.PHONY: install-pgbouncer-1.24
+PGBOUNCER_1_24 := $(PG_HOME)/pgbouncer-1.24
+test test-full test-groups test-upgrade install-pgbouncer-1.24: export SIXFOLD_PGBOUNCER_1_24 ?= $(PGBOUNCER_1_24)/usr/sbin/pgbouncer
+install-test: install-pgbouncer-1.24
+install-pgbouncer-1.24:
+	@[ "$$SIXFOLD_PGBOUNCER_1_24" = $(PGBOUNCER_1_24)/usr/sbin/pgbouncer ] && ! [ -e $(PGBOUNCER_1_24)/installed ] || exit 0; \
+	if ! command -v patchelf >/dev/null; then $(call apt_install,patchelf debian-archive-keyring); fi; \
+	echo "installing PgBouncer 1.24"; \
+	tests/shell/install-pgbouncer trixie $(PGBOUNCER_1_24) || $(UNAVAILABLE)
+
+.PHONY: lint-shell
 lint ci-tools: lint-shell
 lint-shell:
 	@if ! command -v shellcheck >/dev/null; then $(call apt_install,shellcheck); fi
-	shellcheck tests/shell/install-mariadb .cargo/rustc
+	shellcheck tests/shell/{install-mariadb,install-pgbouncer,unpack-debian.sh} .cargo/rustc
 
 # MariaDB's own InnoDB tests. Their packages are only unpacked, because installing them would start a server.
 target/mariadb-test/extracted:
@@ -340,7 +353,7 @@ else
 endif
 
 .PHONY: test-version test-instructions test-model
-ON_EVERY_VERSION := e2e::reports:: e2e::small_cache:: e2e::operations::kept:: e2e::operations::orphans:: e2e::operations::reserve:: e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server e2e::migrate::command_line::
+ON_EVERY_VERSION := e2e::reports:: e2e::small_cache:: e2e::operations::kept:: e2e::operations::orphans:: e2e::operations::reserve:: e2e::pacing:: e2e::prewarm:: e2e::failover:: e2e::unbuildable_pages::readers e2e::slots:: e2e::backup:: e2e::backups:: e2e::versions::minors::a_ e2e::client_address:: e2e::access::pooled_ e2e::global:: e2e::forwarding::state:: e2e::forwarding::differential:: e2e::migrate::a_stock_server e2e::migrate::command_line::
 test-version:
 	$(MAKE) --no-print-directory test ARGS='$(ON_EVERY_VERSION)'
 test-instructions: install-ci
