@@ -15,6 +15,7 @@ pub mod minors;
 pub mod operator_files;
 pub mod parameters;
 pub(crate) mod preload;
+pub(crate) mod private_key;
 pub mod process;
 pub mod programs;
 pub mod reset;
