@@ -5,6 +5,7 @@ mod full;
 mod pair;
 mod raw;
 mod state;
+mod tls;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -18,9 +18,8 @@ use tls::{Channel, Expect};
 use super::position::WriterPosition;
 use super::target::Target;
 use crate::daemon::host::Host;
-use crate::server::key_copies;
-use crate::server::settings::value_of;
 use crate::server::worker::Worker;
+use crate::server::{conf, key_copies, private_key};
 
 /// Waiting sessions share a position of this age, so that they cannot crowd out the health checks.
 const SHARE_FOR: Duration = Duration::from_micros(500);
@@ -66,6 +65,17 @@ impl Instance {
             ),
         }
     }
+
+    /// A setting's value in the server's files, and in those that they include.
+    fn setting(&self, name: &str) -> Option<String> {
+        let mut settings = Vec::new();
+        for file in ["postgresql.conf", "postgresql.auto.conf"] {
+            let include = ("include".to_owned(), file.to_owned());
+            // The server itself reports a file that it cannot read.
+            conf::expand(include, &self.pgdata, &mut settings, &mut |_, _| {});
+        }
+        settings.into_iter().find(|(given, _)| given == name).map(|(_, value)| value)
+    }
 }
 
 impl Cluster for Instance {
@@ -100,14 +110,17 @@ impl Cluster for Instance {
     }
 
     fn certificate_files(&self) -> (PathBuf, PathBuf) {
-        let read = |name| std::fs::read_to_string(self.pgdata.join(name)).unwrap_or_default();
-        let (configured, altered) = (read("postgresql.conf"), read("postgresql.auto.conf"));
-        let file = |setting, default| {
-            let quoted = value_of(&[&configured, &altered], setting).unwrap_or(default);
-            let named = self.pgdata.join(quoted.replace("''", "'").replace(r"\\", r"\"));
+        let file = |setting: &str, default: &str| {
+            let named = self.pgdata.join(self.setting(setting).as_deref().unwrap_or(default));
             self.pgdata.parent().and_then(|dir| key_copies::find(dir, &named)).unwrap_or(named)
         };
         (file("ssl_cert_file", "server.crt"), file("ssl_key_file", "server.key"))
+    }
+
+    fn read_key(&self, file: &Path) -> io::Result<Vec<u8>> {
+        let command = self.setting("ssl_passphrase_command").unwrap_or_default();
+        let key = private_key::read(&self.pgdata, file, &command);
+        key.map(String::into_bytes).map_err(|error| io::Error::other(format!("{error:#}")))
     }
 
     /// The same exchange as a router's (`router` T12), under this instance's identity.

@@ -7,10 +7,11 @@ use pgwire::frames::{body, kind, message, string};
 use pgwire::messages::fatal;
 use pgwire::report::{REPORT, REQUEST};
 use pgwire::startup::{ALPN, Asked, Packet, cancel, cancel_request, is_direct_tls, options, parse};
-use rustls::ServerConnection;
+use rustls::AlertDescription;
 use zeroize::Zeroizing;
 
 use super::catch_up::Account;
+use super::offer::Offer;
 use super::scram::{Keys, Transcript};
 use super::stream::{LOGIN_BYTES_MAX, Patience, Stream, poll};
 use super::{Proxy, Verifier, tls};
@@ -37,7 +38,8 @@ pub(super) enum Opened {
 #[derive(Default)]
 pub(super) struct Login {
     pub startup: Vec<u8>,
-    pub is_encrypted: bool,
+    /// None unless it uses TLS.
+    pub tls_offer: Option<Offer>,
     /// None unless it authenticated with SCRAM.
     pub keys: Option<Keys>,
     pub cancel_key: Vec<u8>,
@@ -61,8 +63,9 @@ pub(super) fn open(
     while client.input.unread().is_empty() && !client.is_ended && !replica.is_ended {
         poll(&mut [(&mut *client, true), (&mut *replica, true)], Some(patience.slice()?))?;
     }
+    let mut tls_offer = None;
     if is_direct_tls(client.input.unread()) {
-        encrypt_directly(proxy, client, replica, patience)?;
+        tls_offer = Some(encrypt_directly(proxy, client, replica, patience)?);
     }
     loop {
         if let Some((key, _)) = cancel_request(client.input.unread()) {
@@ -89,7 +92,9 @@ pub(super) fn open(
             }
         };
         match packet {
-            Packet::Tls if client.tls.is_none() => encrypt(proxy, client, replica, patience)?,
+            Packet::Tls if client.tls.is_none() => {
+                tls_offer = encrypt(proxy, client, replica, patience)?;
+            }
             Packet::Tls | Packet::Gss => client.send(b"N"),
             _ if is_replication(&bytes) => {
                 replica.send(&bytes);
@@ -99,8 +104,7 @@ pub(super) fn open(
                 let account = Account::of(&bytes);
                 proxy.catch_up.wait(&*proxy.cluster, proxy.timeouts, &account);
                 replica.send(&with_request(&bytes));
-                let is_encrypted = client.tls.is_some();
-                let login = Login { startup: bytes, is_encrypted, ..Login::default() };
+                let login = Login { startup: bytes, tls_offer, ..Login::default() };
                 let opened = authenticate(client, replica, login, verifier, patience);
                 proxy.catch_up.note(account, matches!(opened, Ok(Opened::Session(_))));
                 return opened;
@@ -109,37 +113,43 @@ pub(super) fn open(
     }
 }
 
-/// Encrypts the replica's connection, and returns the TLS state for the client's; none if the replica has TLS off.
+/// Encrypts the replica's connection, which awaits a handshake, and then the client's in the same way (F16).
 /// Both are encrypted or neither, so that `hostssl` rules and channel binding see the truth.
-fn encrypt_replica(
+fn encrypt_both(
     proxy: &Proxy,
     client: &mut Stream,
     replica: &mut Stream,
     patience: Patience<'_>,
-) -> io::Result<Option<ServerConnection>> {
-    let Some(presented) = tls::request(replica, patience)? else { return Ok(None) };
-    let config = proxy.certificate.config(&presented, || proxy.cluster.certificate_files());
-    let config = config.inspect_err(|error| {
-        tracing::error!(%error, "write forwarding cannot accept TLS connections");
-        let text = "write forwarding cannot use the server's certificate; see the instance's log";
-        client.send(&fatal("F0000", text, ""));
+) -> io::Result<Offer> {
+    let offer = Offer::read(client, replica, patience)?;
+    let connection = tls::connect(replica, &offer, patience).and_then(|agreed| {
+        tls::accept(&agreed, proxy.certificate.get(&*proxy.cluster, Some(&agreed.certificate))?)
+    });
+    let connection = connection.inspect_err(|_| {
+        client.send(&tls::alert(replica.alert.unwrap_or(AlertDescription::InternalError)));
     })?;
-    ServerConnection::new(config).map(Some).map_err(io::Error::other)
+    client.continue_tls(connection).map(|()| offer)
 }
 
-/// Answers a request for TLS.
+/// Answers a request for TLS. Returns none if the replica has TLS off.
 fn encrypt(
     proxy: &Proxy,
     client: &mut Stream,
     replica: &mut Stream,
     patience: Patience<'_>,
-) -> io::Result<()> {
-    let Some(connection) = encrypt_replica(proxy, client, replica, patience)? else {
+) -> io::Result<Option<Offer>> {
+    if !tls::request(replica, patience)? {
         client.send(b"N");
-        return Ok(());
-    };
+        return Ok(None);
+    }
+    // Once the handshake has begun, the client can no longer be told why it fails.
+    if let Err(error) = proxy.certificate.get(&*proxy.cluster, None) {
+        let text = "write forwarding cannot use the server's certificate; see the instance's log";
+        client.send(&fatal("F0000", text, ""));
+        return Err(error);
+    }
     client.send(b"S");
-    client.start_tls(connection)
+    encrypt_both(proxy, client, replica, patience).map(Some)
 }
 
 /// Shakes hands with a client that has not asked first. Like PostgreSQL, this requires the protocol's name.
@@ -148,17 +158,18 @@ fn encrypt_directly(
     client: &mut Stream,
     replica: &mut Stream,
     patience: Patience<'_>,
-) -> io::Result<()> {
-    let connection = encrypt_replica(proxy, client, replica, patience)?;
-    client
-        .continue_tls(connection.ok_or_else(|| io::Error::other("direct TLS with ssl = off"))?)?;
+) -> io::Result<Offer> {
+    if !tls::request(replica, patience)? {
+        return Err(io::Error::other("direct TLS with ssl = off"));
+    }
+    let offer = encrypt_both(proxy, client, replica, patience)?;
     let is_named = |client: &Stream| {
         let done = client.tls.as_ref().filter(|tls| !tls.is_handshaking());
         done.map(|tls| tls.alpn_protocol() == Some(ALPN))
     };
     loop {
         match is_named(client) {
-            Some(true) => return Ok(()),
+            Some(true) => return Ok(offer),
             Some(false) => return Err(io::Error::other("direct TLS without ALPN")),
             None if client.is_ended || replica.is_ended => {
                 return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,11 +1,13 @@
 //! The I/O around a [`Session`](crate::session::Session): one thread for each client, with up to three sockets.
 //!
-//! Reading order: here (the interface), `stream`, `tls`, `scram`, `catch_up` and `login` (the client at the replica),
-//! `writer` (the proxy at the writer), `process_id`, `cancel`, `serve`.
+//! Reading order: here (the interface), `stream`, `offer`, `tls`, `certificate`, `scram`, `catch_up` and `login` (the
+//! client at the replica), `writer` (the proxy at the writer), `process_id`, `cancel`, `serve`.
 
 mod cancel;
 mod catch_up;
+mod certificate;
 mod login;
+mod offer;
 mod process_id;
 mod scram;
 mod serve;
@@ -16,7 +18,7 @@ mod writer;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -68,6 +70,15 @@ pub trait Cluster: Send + Sync {
     /// The PEM files with the replica's certificate chain and its key.
     fn certificate_files(&self) -> (PathBuf, PathBuf);
 
+    /// The key in that file, as unencrypted PEM.
+    ///
+    /// # Errors
+    /// If it cannot be read or decrypted. The message names the file.
+    #[doc(hidden)]
+    fn read_key(&self, file: &Path) -> io::Result<Vec<u8>> {
+        std::fs::read(file).map_err(|error| certificate::unusable(file, &error))
+    }
+
     /// Makes the writer take this new, blocking connection for one from the client's address.
     ///
     /// # Errors
@@ -112,7 +123,7 @@ pub struct Connection {
 pub struct Proxy {
     cluster: Box<dyn Cluster>,
     timeouts: Timeouts,
-    certificate: tls::ServerCertificate,
+    certificate: certificate::ServerCertificate,
     sessions: cancel::Sessions,
     catch_up: catch_up::CatchUp,
     early_logins: process_id::EarlyLogins,

@@ -47,6 +47,8 @@ impl Patience<'_> {
 pub(super) struct Stream {
     socket: OwnedFd,
     pub tls: Option<rustls::Connection>,
+    /// The alert with which the peer has ended TLS.
+    pub alert: Option<rustls::AlertDescription>,
     /// Decrypted bytes.
     pub input: Frames,
     /// Encrypted bytes that the socket has not taken yet.
@@ -60,7 +62,7 @@ pub(super) struct Stream {
 impl Stream {
     pub fn new(socket: OwnedFd) -> Stream {
         let (input, unsent) = Default::default();
-        Stream { socket, tls: None, input, unsent, is_ended: false, is_broken: false }
+        Stream { socket, tls: None, alert: None, input, unsent, is_ended: false, is_broken: false }
     }
 
     /// Encrypts everything from here on.
@@ -151,7 +153,11 @@ impl Stream {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         while !records.is_empty() && !self.is_ended {
             tls.read_tls(&mut records)?;
-            let state = tls.process_new_packets().map_err(io::Error::other)?;
+            let state = tls.process_new_packets();
+            if let Err(rustls::Error::AlertReceived(alert)) = &state {
+                self.alert = Some(*alert);
+            }
+            let state = state.map_err(io::Error::other)?;
             let mut plain = vec![0; state.plaintext_bytes_to_read()];
             tls.reader().read_exact(&mut plain)?;
             self.input.push(&plain);

@@ -1,39 +1,53 @@
-//! TLS towards the client, with the replica's own certificate, and towards both servers (F1).
+//! TLS handshakes: with both servers on the client's terms, and with the client on the replica's (F1, F16).
 //!
 //! The servers' certificates are usually self-signed, so no chain is checked. The replica is reached through a
 //! private socket, and the writer is verified by SCRAM channel binding (F2).
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use pgwire::startup::{ALPN, TLS_REQUEST};
 use ring::digest;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, ServerConfig,
-    SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct,
+    ServerConfig, ServerConnection, SignatureScheme,
 };
 
+use super::offer::Offer;
 use super::stream::{Patience, Stream};
 
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds without CMake")]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(crypto::ring::default_provider()));
 
-/// Asks a server for TLS and shakes hands. Returns its certificate, or none if it has TLS turned off.
-pub(super) fn request(server: &mut Stream, patience: Patience<'_>) -> io::Result<Option<Vec<u8>>> {
+/// What a server has chosen in its handshake.
+pub(super) struct Agreed {
+    pub certificate: Vec<u8>,
+    suite: rustls::SupportedCipherSuite,
+    group: &'static dyn crypto::SupportedKxGroup,
+}
+
+/// Asks a server for TLS. Returns whether it has that turned on, and so awaits a handshake.
+pub(super) fn request(server: &mut Stream, patience: Patience<'_>) -> io::Result<bool> {
     server.send(&TLS_REQUEST);
     match server.until(patience, |server| Ok(server.input.take(1).first().copied()))? {
-        b'S' => {}
-        b'N' => return Ok(None),
-        _ => return Err(io::Error::other("the server refused the connection")),
+        b'S' => Ok(true),
+        b'N' => Ok(false),
+        _ => Err(io::Error::other("the server refused the connection")),
     }
-    let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+}
+
+/// Shakes hands with a server, offering only what the client has offered.
+pub(super) fn connect(
+    server: &mut Stream,
+    offer: &Offer,
+    patience: Patience<'_>,
+) -> io::Result<Agreed> {
+    let config = ClientConfig::builder_with_provider(Arc::clone(&offer.0))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
@@ -42,11 +56,41 @@ pub(super) fn request(server: &mut Stream, patience: Patience<'_>) -> io::Result
     // An address as the name sends no server name indication.
     let name = ServerName::from(std::net::IpAddr::from([127, 0, 0, 1]));
     server.start_tls(ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?)?;
-    let certificate = server.until(patience, |server| {
+    server.until(patience, |server| {
         let done = server.tls.as_ref().filter(|tls| !tls.is_handshaking());
-        Ok(done.and_then(|tls| Some(tls.peer_certificates()?.first()?.to_vec())))
-    });
-    certificate.map(Some)
+        Ok(done.and_then(|tls| {
+            Some(Agreed {
+                certificate: tls.peer_certificates()?.first()?.to_vec(),
+                suite: tls.negotiated_cipher_suite()?,
+                group: tls.negotiated_key_exchange_group()?,
+            })
+        }))
+    })
+}
+
+/// The state for a client's handshake, which can end only with what the replica has chosen.
+pub(super) fn accept(agreed: &Agreed, key: Arc<CertifiedKey>) -> io::Result<ServerConnection> {
+    let chosen = CryptoProvider {
+        cipher_suites: vec![agreed.suite],
+        kx_groups: vec![agreed.group],
+        ..CryptoProvider::clone(&PROVIDER)
+    };
+    let mut config = ServerConfig::builder_with_provider(Arc::new(chosen))
+        .with_protocol_versions(&[agreed.suite.version()])
+        .map_err(io::Error::other)?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    // Like PostgreSQL: no session resumption.
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    ServerConnection::new(Arc::new(config)).map_err(io::Error::other)
+}
+
+/// The record that refuses a `ClientHello`.
+pub(super) fn alert(description: AlertDescription) -> [u8; 7] {
+    // The record's type, version and length, and the level "fatal".
+    [21, 3, 3, 0, 2, 2, description.into()]
 }
 
 /// The `tls-server-end-point` data of a certificate: its hash by the algorithm of its signature, at least SHA-256.
@@ -62,53 +106,8 @@ pub(super) fn end_point(certificate: &[u8]) -> Vec<u8> {
     digest::digest(algorithm, certificate).as_ref().to_vec()
 }
 
-/// The configuration for clients. It follows the certificate that the replica presents, not the files, because
-/// channel binding needs both to be the same and PostgreSQL reads its files only at a reload.
-#[derive(Default)]
-pub(super) struct ServerCertificate(Mutex<Option<(Vec<u8>, Arc<ServerConfig>)>>);
-
-impl ServerCertificate {
-    pub fn config(
-        &self,
-        presented: &[u8],
-        files: impl FnOnce() -> (PathBuf, PathBuf),
-    ) -> io::Result<Arc<ServerConfig>> {
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, config)) = cached.as_ref().filter(|(leaf, _)| leaf == presented) {
-            return Ok(Arc::clone(config));
-        }
-        let (chain_file, key_file) = files();
-        let chain: Vec<_> = CertificateDer::pem_file_iter(&chain_file)
-            .and_then(Iterator::collect)
-            .map_err(|error| unreadable(&chain_file, &error))?;
-        let leaf =
-            chain.first().ok_or_else(|| unreadable(&chain_file, &"no certificate"))?.to_vec();
-        let key = PrivateKeyDer::from_pem_file(&key_file)
-            .map_err(|error| unreadable(&key_file, &error))?;
-        let key = PROVIDER.key_provider.load_private_key(key);
-        let key = key.map_err(|error| unreadable(&key_file, &error))?;
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        // Like PostgreSQL: no session resumption.
-        config.send_tls13_tickets = 0;
-        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        if leaf != presented {
-            let file = chain_file.display();
-            tracing::warn!(%file, "PostgreSQL uses another certificate; reload it, or channel binding fails");
-        }
-        Ok(Arc::clone(&cached.insert((leaf, Arc::new(config))).1))
-    }
-}
-
-fn unreadable(file: &Path, why: &dyn std::fmt::Display) -> io::Error {
-    io::Error::other(format!("cannot use {}: {why}", file.display()))
-}
-
-/// Checks only that the server has its certificate's key.
+/// Checks only that the server has its certificate's key. It uses the bare key, since rustls reads no version 1
+/// certificates and PostgreSQL does.
 #[derive(Debug)]
 struct AnyCertificate;
 
@@ -130,11 +129,23 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &PROVIDER.signature_verification_algorithms;
-        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let key = &parsed.public_key().subject_public_key.data;
+        // In this version a scheme does not name the curve, so it has several algorithms.
+        let schemes = PROVIDER.signature_verification_algorithms.mapping.iter();
+        let is_valid = schemes
+            .filter(|(scheme, _)| *scheme == signature.scheme)
+            .flat_map(|(_, algorithms)| *algorithms)
+            .any(|algorithm| {
+                algorithm.verify_signature(key, message, signature.signature()).is_ok()
+            });
+        if !is_valid {
+            return Err(CertificateError::BadSignature.into());
+        }
+        Ok(HandshakeSignatureValid::assertion())
     }
 
-    /// By the bare key, since rustls reads no version 1 certificates and PostgreSQL does.
     fn verify_tls13_signature(
         &self,
         message: &[u8],

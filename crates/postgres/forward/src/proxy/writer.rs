@@ -9,8 +9,10 @@ use pgwire::frames::{body, field, kind, message};
 use pgwire::report::REPORT;
 use pgwire::startup::options;
 use rustix::net::sockopt;
+use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
 
 use super::login::{AUTHENTICATED, Login, SASL_CONTINUE, SASL_FINAL, SASL_START, authentication};
+use super::offer::Offer;
 use super::scram::{self, Exchange};
 use super::stream::{Patience, Stream};
 use super::{Cluster, Writer, tls};
@@ -81,14 +83,26 @@ pub(super) fn connect(
         cluster.state_address(&socket, origin.address)?;
     }
     let mut stream = Stream::new(socket.into());
-    let mut binding = None;
-    if login.is_encrypted {
-        let off = || refused("this session uses TLS, and the writer has ssl = off", "");
-        binding = Some(tls::end_point(&tls::request(&mut stream, patience)?.ok_or_else(off)?));
-    }
+    let offer = login.tls_offer.as_ref();
+    let binding = offer.map(|offer| encrypt(&mut stream, offer, patience)).transpose()?;
     stream.send(&startup(&login.startup, settings));
     let (cancel_key, reports) = authenticate(&mut stream, login, binding.as_deref(), patience)?;
     Ok(Link { stream, writer, resolved, cancel_key, term, reports })
+}
+
+/// Shakes hands as the client would (F16), and returns the data for channel binding.
+fn encrypt(stream: &mut Stream, offer: &Offer, patience: Patience<'_>) -> Result<Vec<u8>, Failure> {
+    if !tls::request(stream, patience)? {
+        return Err(refused("this session uses TLS, and the writer has ssl = off", ""));
+    }
+    let agreed = tls::connect(stream, offer, patience).map_err(|error| match stream.alert {
+        Some(HandshakeFailure | InsufficientSecurity | ProtocolVersion) => refused(
+            "it accepts none of the client's TLS versions, cipher suites or groups",
+            "Reconnect with TLS options that the writer's settings allow.",
+        ),
+        _ => error.into(),
+    })?;
+    Ok(tls::end_point(&agreed.certificate))
 }
 
 fn configure(socket: &TcpStream) -> io::Result<()> {

@@ -7,6 +7,7 @@ mod reports;
 mod routing;
 mod security;
 mod sql;
+mod tls;
 
 use anyhow::{Context as _, Result};
 
@@ -19,7 +20,7 @@ type Case = (&'static str, fn(&Fixture) -> Result<()>);
 fn a_standby_behind_the_proxy_behaves_like_its_primary() -> Result<()> {
     let fixture = Fixture::start().context("cannot start the servers")?;
     let cases = routing::CASES.iter().chain(protocol::CASES).chain(security::CASES);
-    let cases = cases.chain(reports::CASES);
+    let cases = cases.chain(reports::CASES).chain(tls::CASES);
     let mut failures = Vec::new();
     for (name, case) in cases {
         eprintln!("case: {name}");

@@ -9,6 +9,7 @@ pub const CASES: &[Case] = &[
     ("passwords and channel binding", passwords_and_channel_binding),
     ("the writer's rules apply", the_writers_rules_apply),
     ("row security and roles", row_security_and_roles),
+    ("a role that is locked or replaced", a_role_that_is_locked_or_replaced),
 ];
 
 const INSERT: &str = "insert into t values (1) returning current_user";
@@ -66,6 +67,26 @@ fn the_writers_rules_apply(fixture: &Fixture) -> Result<()> {
     // The writer trusts the proxy's address, but this client has another.
     fixture.world().client = Some("127.0.0.9:9".parse()?);
     script(&mut fixture.client()?, &[(INSERT, "!28000")])
+}
+
+/// The standby still admits these roles, because it has not replayed the changes.
+fn a_role_that_is_locked_or_replaced(fixture: &Fixture) -> Result<()> {
+    create_roles(fixture, &["locked", "expired", "renamed", "reused"])?;
+    let verifier =
+        fixture.on_standby("select rolpassword from pg_authid where rolname = 'reused'")?;
+    fixture.pause_replay()?;
+    fixture.primary()?.batch_execute(&format!(
+        "alter role locked nologin; alter role expired valid until '2000-01-01';
+         alter role renamed rename to moved; alter role reused rename to displaced;
+         create role reused superuser login password '{verifier}'"
+    ))?;
+    for (role, wanted) in
+        [("locked", "!28000"), ("expired", "!28P01"), ("renamed", "!28P01"), ("reused", "!08004")]
+    {
+        let mut client = connect(fixture.port, &format!("user={role} password=secret"))?;
+        script(&mut client, &[(INSERT, wanted)])?;
+    }
+    Ok(())
 }
 
 fn row_security_and_roles(fixture: &Fixture) -> Result<()> {
