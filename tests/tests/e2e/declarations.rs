@@ -89,6 +89,13 @@ fn a_declaration_is_applied_corrected_after_a_failover_and_drops_only_on_request
     log_in(writer, PASSWORD, "postgres")?;
     cluster.run(&command(cluster, &FIRST.replace("{ name", "{ ensure = 'absent', name"))?)?;
     assert_eq!(names()?, "next");
+
+    // Without TLS, the server remarks on a `hostssl` line, and loads the file all the same.
+    cluster.run("cluster modify main --set ssl=off")?;
+    cluster
+        .run(&command(cluster, "hba = ['hostssl all all all md5', 'host next all all reject']")?)?;
+    assert_eq!(writer.sql("select count(error) from pg_hba_file_rules")?, "1");
+    assert!(writer.config().dbname("next").connect(postgres::NoTls).is_err());
     Ok(())
 }
 

@@ -75,7 +75,8 @@ fn load_rules(
         wait("the daemon has not taken the rules; reboot the instance", is_in_file)?;
         reload_and_wait(client)?;
     }
-    let errors = "select format('line %s of pg_hba.conf: %s', line_number, error) from pg_hba_file_rules where error is not null limit 1";
+    // A line with a type is loaded even if it has an error, as `hostssl` has while TLS is off.
+    let errors = "select format('line %s of pg_hba.conf: %s', line_number, error) from pg_hba_file_rules where type is null limit 1";
     if let Some(row) = client.query_opt(errors, &[])? {
         bail!("{}", row.try_get::<_, &str>(0)?);
     }
