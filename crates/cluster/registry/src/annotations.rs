@@ -10,7 +10,7 @@ use serde_json::Value;
 use types::VolumeId;
 
 use crate::declarations::{Declaration, Outcome};
-use crate::pooling::{Pooler, Usage};
+use crate::pooling::{Pooler, Usage, Warnings};
 use crate::sizes::Size;
 use crate::{DbCluster, DbInstance, Domain, Parameters};
 
@@ -122,6 +122,8 @@ pub const TWIN: Annotation<String> = plain("sixfold.twin");
 pub const POOLED: Annotation<bool> = plain("sixfold.pooled");
 /// Only in a status: the connections of its pools.
 pub const POOL_USAGE: Annotation<Usage> = json("sixfold.pool_usage");
+/// Only in a status: why its pools refuse clients, if they do.
+pub const POOL_WARNINGS: Annotation<Warnings> = json("sixfold.pool_warnings");
 
 // Only in an agent's copy of an instance.
 

@@ -19,6 +19,7 @@ use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::milliseconds;
+use crate::policy::clusters::pool_status::PoolReports;
 use crate::policy::clusters::{Fleet, actions, hosts, plan, progress, requests, status};
 use crate::policy::{documents, endpoints, global};
 use crate::store::records::{RecordChange, Records};
@@ -164,9 +165,11 @@ impl Service {
         inner.cluster_status(name)
     }
 
+    /// Whether a pooler may ask the volume's daemons for their rules. In a global database, another region's may.
     pub(crate) fn is_pooled(&self, id: VolumeId) -> Result<bool, Problem> {
         let inner = self.lock();
-        Ok(inner.clusters.of_volume(&inner.state.volume(id)?.name).and_then(Pooler::of).is_some())
+        let cluster = inner.clusters.of_volume(&inner.state.volume(id)?.name);
+        Ok(cluster.and_then(Pooler::of).is_some() || global::of_volume(&inner.state, id).is_some())
     }
 
     pub(crate) fn hosts(&self) -> Vec<HostStatus> {
@@ -227,7 +230,7 @@ impl Service {
     pub(crate) fn router_activity(
         &self,
         host: String,
-        RouterReport { activity: beat, process, pools }: RouterReport,
+        RouterReport { activity: beat, process, pools, pool_warnings }: RouterReport,
     ) -> Result<(), Problem> {
         let mut inner = self.lock();
         let (own_host, only) = kubernetes::split_router_name(&host);
@@ -244,7 +247,8 @@ impl Service {
         reports.pools.retain(|(name, id), (_, at)| {
             (name, *id) != (&host, process) && at.elapsed() < DOWN_AFTER
         });
-        if !pools.is_empty() {
+        if !pools.is_empty() || !pool_warnings.is_empty() {
+            let pools = PoolReports { usage: pools, warnings: pool_warnings };
             reports.pools.insert((host.clone(), process), (pools, Instant::now()));
         }
         if reports.routers.insert(host, (beat, Instant::now())).is_none() {

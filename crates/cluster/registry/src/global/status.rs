@@ -150,6 +150,10 @@ pub struct RegionStatus {
     pub master_user: Option<String>,
     /// Whether it is the primary and has instances, of which none takes writes yet.
     pub awaits_writer: bool,
+    /// The HTTP address of the writer's daemon, which other regions' poolers ask for its roles and rules.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writer_daemon: Option<String>,
 }
 
 impl RegionStatus {
@@ -199,6 +203,14 @@ impl GlobalView {
     pub fn primary_writer(&self) -> Option<&RegionWriter> {
         let status = self.status(self.config.primary())?;
         status.writer.as_ref().filter(|_| status.term_id == self.config.term_id())
+    }
+
+    /// The HTTP address of that writer's daemon; `None` from a primary of 0.4.0 or earlier.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn primary_writer_daemon(&self) -> Option<&str> {
+        self.primary_writer()?;
+        self.status(self.config.primary())?.writer_daemon.as_deref()
     }
 
     /// The RPO limit that this region's writer must enforce now.

@@ -3,7 +3,7 @@
 //!
 //! Reading order: [`Fleet`] (what is known), [`requests`] (with [`validate`] and [`object_names`]), [`sizing`], [`placement`], [`chosen_places`], [`pooler`], [`rename`], [`blue_green`], [`hosts`]
 //! (registration), [`actions`] (what agents and routers are told), [`progress`], [`collisions`] and
-//! [`relocation`] (what the control plane changes itself), [`plan`] (those three for all clusters), [`status`].
+//! [`relocation`] (what the control plane changes itself), [`plan`] (those three for all clusters), [`status`] (with [`pool_status`]).
 
 pub(crate) mod actions;
 pub(crate) mod blue_green;
@@ -14,6 +14,7 @@ mod object_names;
 pub(crate) mod ownership;
 mod placement;
 pub(crate) mod plan;
+pub(crate) mod pool_status;
 mod pooler;
 pub(crate) mod progress;
 mod relocation;
@@ -25,16 +26,15 @@ pub(crate) mod validate;
 pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use registry::pooling::Usage;
 use registry::start_failures::StartFailure;
 use registry::{
     DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
     InstanceRole, InstanceState, ParametersReport, RouterActivity,
 };
 
+use self::pool_status::PoolReports;
 use crate::health::instances::Heard;
 use crate::health::liveness::DOWN_AFTER;
 use crate::policy::fitness::{Fitness, Unmet};
@@ -42,9 +42,6 @@ use crate::policy::global;
 use crate::store::membership::Membership;
 use crate::store::records::Records;
 use crate::store::state::{State, VolumeRecord};
-
-/// One process's pools, by their listeners' addresses.
-type PoolUsage = Vec<(SocketAddr, Usage)>;
 
 /// The last heartbeats of the hosts, by their names.
 #[derive(Debug, Default)]
@@ -54,7 +51,7 @@ pub(crate) struct Reports {
     pub parameters: BTreeMap<String, BTreeMap<String, ParametersReport>>,
     pub routers: BTreeMap<String, (RouterActivity, Instant)>,
     /// Of the routers that have pools: each process's, by the routers' name and the process's number.
-    pub pools: BTreeMap<(String, u64), (PoolUsage, Instant)>,
+    pub pools: BTreeMap<(String, u64), (PoolReports, Instant)>,
     /// By the instances' `process`, each with since when it has failed in that place.
     pub failures: BTreeMap<String, BTreeMap<String, (StartFailure, Instant)>>,
     pub fitness: Fitness,
@@ -62,14 +59,10 @@ pub(crate) struct Reports {
 
 impl Reports {
     /// The pools of each live process that serves as this router.
-    pub fn pools_of(
-        &self,
-        router: &str,
-        now: Instant,
-    ) -> impl Iterator<Item = &[(SocketAddr, Usage)]> {
+    pub fn pools_of(&self, router: &str, now: Instant) -> impl Iterator<Item = &PoolReports> {
         let own = self.pools.range((router.to_owned(), 0)..=(router.to_owned(), u64::MAX));
         own.filter(move |(_, (_, at))| now.saturating_duration_since(*at) < DOWN_AFTER)
-            .map(|(_, (pools, _))| &pools[..])
+            .map(|(_, (pools, _))| pools)
     }
 
     /// Takes those of an agent's heartbeat. Returns whether an instance has begun to fail in its place.

@@ -3,14 +3,13 @@
 use registry::annotations::{DECLARATION, DECLARATION_OUTCOME};
 use registry::declarations::Declaration;
 use registry::kubernetes;
-use registry::pooling::Usage;
 use registry::start_failures::Cause;
 use registry::{
     ClusterPhase, ClusterStatus, DbCluster, DbInstance, DbState, InstanceState, InstanceStatus,
     Listener,
 };
 
-use super::{Fleet, actions, is_master_pending};
+use super::{Fleet, actions, is_master_pending, pool_status};
 use crate::health::liveness::DOWN_AFTER;
 
 /// What is known of a listener.
@@ -35,24 +34,6 @@ fn listening(
         None if fleet.is_responsive(host) => Listening::NotYet,
         None => Listening::Failed(format!("host {host} is not responding")),
     }
-}
-
-/// The connections of the pools behind these listeners.
-fn pool_usage(fleet: &Fleet<'_>, cluster: &str, listeners: &[Listener]) -> Usage {
-    let mut sum = Usage::default();
-    for Listener { host, address, .. } in listeners {
-        let routers = [
-            (host.clone(), *address),
-            (kubernetes::router_name(host, cluster), kubernetes::router_address(*address)),
-        ];
-        for (router, address) in routers {
-            let pools = fleet.reports.pools_of(&router, fleet.now).flatten();
-            sum = pools
-                .filter(|(at, _)| *at == address)
-                .fold(sum, |sum, (_, usage)| sum.plus(*usage));
-        }
-    }
-    sum
 }
 
 /// Why a ready instance does not do its job on its host (rule C285).
@@ -150,9 +131,7 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
     cluster.master.iter_mut().for_each(|master| master.verifier.clear());
     let (mut problem, mut is_opening) = (None, false);
     for endpoint in cluster.endpoints.iter_mut().filter(|_| !kubernetes::is_green(known)) {
-        let usage =
-            endpoint.pooled_target().map(|_| pool_usage(fleet, &known.name, &endpoint.listeners));
-        registry::annotations::POOL_USAGE.set(&mut endpoint.annotations, usage);
+        pool_status::annotate(fleet, known, endpoint);
         endpoint.listeners.sort_by_key(|listener| {
             let has_failed =
                 matches!(listening(fleet, &known.name, listener), Listening::Failed(_));
@@ -162,7 +141,8 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &DbCluster) -> ClusterStatus {
             Some(Listening::Failed(why)) => {
                 problem = Some(format!("endpoint {}: {why}", endpoint.name));
             }
-            Some(Listening::NotYet) => is_opening = true,
+            // A blocked pool may never open, and requests that could cure it must not wait for that.
+            Some(Listening::NotYet) => is_opening |= !pool_status::is_blocked(endpoint),
             Some(Listening::Open) | None => {}
         }
     }

@@ -82,6 +82,7 @@ impl Inner {
         let Some(writer) = found.writer.filter(|_| record.phase.sends()) else { return };
         let Some((beat, _)) = self.instances.get(&writer.name) else { return };
         status.position = beat.vdl.filter(|_| beat.role == InstanceRole::Writer);
+        status.writer_daemon = beat.http_address().map(|address| address.to_string());
         status.writer = Some(RegionWriter {
             name: writer.name,
             endpoint: writer.address,
@@ -136,6 +137,7 @@ impl Inner {
         let own =
             view.status(&view.region).map(|own| (own.state, &own.stream_address, own.connected));
         (view.config.term_id(), view.config.revision, own, view.primary_writer()).hash(&mut hasher);
+        view.primary_writer_daemon().hash(&mut hasher);
         view.number = hasher.finish().max(1);
         view
     }
