@@ -14,6 +14,7 @@ use crate::declarations::{Declared, PASSWORD_BYTES_MAX};
 use crate::front_end::FrontEnd;
 use crate::global::{inherited_rules, unreachable_region};
 use crate::operation;
+use crate::pooler;
 use crate::records::group_copies;
 use crate::records::groups::Group;
 use crate::records::store::is_conflict;
@@ -54,7 +55,7 @@ pub struct Request {
     pub forwards_locally: Option<bool>,
     pub forwards_globally: Option<bool>,
     pub backup_retention: Option<Retention>,
-    pub pooler: Option<Option<Pooler>>,
+    pub pooler: Option<pooler::Change>,
     /// Replaces the last one.
     pub declared: Option<Declared>,
     pub annotations: Edits,
@@ -93,7 +94,7 @@ impl Request {
         };
         self.check(front, &blank, progress)?;
         self.check_declared(&blank)?;
-        let mut edits = self.edits(front, &new.name)?;
+        let mut edits = self.edits(front, &new.name, &blank)?;
         if new.has_volume && self.declared.is_none() && new.engine.profile().has_declarations {
             let rules = inherited_rules(&front.control, &new.name, progress)?;
             edits.extend(rules.map(|rules| DECLARATION.edit(Some(rules))));
@@ -128,7 +129,7 @@ impl Request {
         let mut changes = self.differences(cluster);
         changes.extend(self.master(front, &cluster.engine)?.map(ClusterChange::Master));
         self.check_declared(cluster)?;
-        let edits = self.edits(front, &cluster.name)?;
+        let edits = self.edits(front, &cluster.name, cluster)?;
         if changes.is_empty() && !annotations::would_change(&cluster.annotations, &edits) {
             return Ok(status.clone());
         }
@@ -189,17 +190,33 @@ impl Request {
         if are_changed {
             check_other_regions(&front.control, cluster, &next).map_err(&incompatible)?;
         }
-        if let Some(Some(wanted)) =
-            self.pooler.as_ref().filter(|wanted| **wanted != Pooler::of(cluster))
-        {
-            crate::pooler::check(&front.control, &cluster.engine, wanted)?;
-        }
+        self.check_pooler(&front.control, cluster)?;
         match self.backup_retention {
             Some(wanted) if wanted.seconds() != BACKUP_RETENTION.get(&cluster.annotations) => {
                 check_retention(front, wanted)
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_pooler(&self, control: &Client, cluster: &DbCluster) -> anyhow::Result<()> {
+        let present = Pooler::of(cluster);
+        let wanted = match &self.pooler {
+            Some(change) => change.resolve(control, cluster)?,
+            None => present.clone(),
+        };
+        let Some(wanted) = wanted else { return Ok(()) };
+        let forwarding = self.write_forwarding(cluster);
+        let begins_forwarding = forwarding.local && !cluster.write_forwarding.local
+            || forwarding.global && !cluster.write_forwarding.global;
+        if wanted.replicas_only && (begins_forwarding || present.is_none()) {
+            pooler::check_read_only(forwarding)?;
+        }
+        // A host that lacks PgBouncer must not keep the other hosts' pools from becoming read-only.
+        if present.as_ref() == Some(&wanted) || self.pooler == Some(pooler::Change::FollowProxy) {
+            return Ok(());
+        }
+        pooler::check(control, &cluster.engine, &wanted)
     }
 
     fn check_declared(&self, cluster: &DbCluster) -> anyhow::Result<()> {
@@ -260,10 +277,12 @@ impl Request {
         }
     }
 
-    fn edits(&self, front: &FrontEnd, name: &str) -> anyhow::Result<Edits> {
+    fn edits(&self, front: &FrontEnd, name: &str, cluster: &DbCluster) -> anyhow::Result<Edits> {
         let mut edits = self.annotations.clone();
         edits.extend(self.backup_retention.map(|wanted| BACKUP_RETENTION.edit(wanted.seconds())));
-        edits.extend(self.pooler.clone().map(|wanted| POOLER.edit(wanted)));
+        if let Some(change) = &self.pooler {
+            edits.extend([POOLER.edit(change.resolve(&front.control, cluster)?)]);
+        }
         if let ParameterChange::Group(group) = &self.parameters {
             edits.extend(group_copies::cluster_edits(group));
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use admin::backups::Retention;
 use admin::clusters::{installed_engines, master_name};
 use admin::operation::{self, Delete, Operation, Record, Records, Worker};
+use admin::pooler;
 use admin::records::deployments;
 use admin::refusal::{Field, Refusal};
 use admin::request::{NewCluster, ParameterChange, Request};
@@ -13,7 +14,6 @@ use admin::{FrontEnd, Limits, Log};
 use anyhow::{Result, bail, ensure};
 use registry::annotations::{LOGIN, ORIGIN, OWNER, OWNER_UID};
 use registry::kubernetes::{self, Home};
-use registry::pooling::Pooler;
 use registry::{ClusterStatus, DISCARD_INHERITED, DbCluster, DbState, EngineVersion};
 use serde_json::json;
 
@@ -405,10 +405,9 @@ impl Owner {
             auto_pause_seconds: Some(spec::seconds("autoPause", spec.auto_pause.as_ref())?),
             forwards_locally: Some(spec.write_forwarding),
             forwards_globally: Some(false),
-            pooler: Some(
-                spec.pooler
-                    .map(|given| Pooler { connections: given.connections, ..Pooler::default() }),
-            ),
+            pooler: Some(spec.pooler.map_or(pooler::Change::Off, |given| pooler::Change::On {
+                connections: Some(given.connections),
+            })),
             backup_retention: Some(retention.map_or(Retention::Default, |seconds| {
                 Retention::Own(Duration::from_secs(seconds))
             })),

@@ -215,6 +215,7 @@ impl Observed<'_> {
             return refusal("DeclarationFailed", problems);
         }
         let members = || self.instances.iter().map(Instance::member);
+        let blocked_logins = admin::pooler::blocked_logins(&status.cluster);
         let pending = [
             (
                 self.context.image() != self.context.config.image,
@@ -242,7 +243,7 @@ impl Observed<'_> {
             (declared != Effect::InForce, "roles, databases and rules are being applied"),
             (
                 is_running && spec.pooler.is_some() && !admin::pooler::is_ready(&status.cluster),
-                "the pooler is starting",
+                blocked_logins.as_deref().unwrap_or("the pooler is starting"),
             ),
         ];
         match pending.into_iter().find(|(is_pending, _)| *is_pending) {

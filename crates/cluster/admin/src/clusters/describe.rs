@@ -1,7 +1,8 @@
 //! A cluster as scripts read it. Field names are a contract.
 
 use registry::annotations::{
-    DECLARATION, DECLARATION_OUTCOME, FAILURE, GREEN_OF, LAST_MOVE, POOL_USAGE, POOLER, USER_ID,
+    DECLARATION, DECLARATION_OUTCOME, FAILURE, GREEN_OF, LAST_MOVE, POOL_USAGE, POOL_WARNINGS,
+    POOLER, USER_ID,
 };
 use registry::declarations::Declaration;
 use registry::sizes::{Size, class_of};
@@ -35,6 +36,7 @@ pub fn describe(ClusterStatus { cluster, state, problem, instances }: &ClusterSt
             "dns_name": name,
             "dns_port": port,
             "pool": POOL_USAGE.get(&endpoint.annotations),
+            "pool_warnings": POOL_WARNINGS.get(&endpoint.annotations),
         })
     };
     let instance = |(record, status): (&DbInstance, &InstanceStatus)| {

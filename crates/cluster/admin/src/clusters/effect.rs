@@ -1,4 +1,6 @@
-//! Waits until a cluster's new parameters, master password and declaration have been observed in force (rule O9).
+//! Waits until a cluster's new parameters, master password, declaration and pooler have been observed in force (rule O9).
+
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use registry::{Client, ClusterChange, ClusterPhase, ClusterStatus, DbState, ParametersReport};
@@ -8,6 +10,10 @@ use super::wait::wait_until;
 use crate::Progress;
 use crate::declarations::{self, Effect};
 use crate::global::warn_of_differing_rules;
+use crate::pooler;
+
+/// A pool blocks logins for a moment while it starts or the writer changes. After this long, it needs its user's help.
+const UNBLOCKED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Waits for the effect of [`create`](super::create) or [`modify`](super::modify). If a server refuses or overrides one
 /// of the request's parameters, or cannot be given them, all of them are taken back.
@@ -18,14 +24,33 @@ pub fn wait_for_effect(
 ) -> anyhow::Result<ClusterStatus> {
     let has_retention = requested.changed.retention;
     let has_declaration = requested.changed.declaration;
+    let has_pooler = requested.changed.pooler;
     let mut status = wait_for_servers(control, requested, progress)?;
     if has_declaration {
         status = wait_for_declaration(control, status, progress)?;
+    }
+    if has_pooler {
+        status = wait_for_pooler(control, status, progress)?;
     }
     if has_retention {
         crate::backups::wait_until_applied(control, &status.cluster.name, progress)?;
     }
     Ok(status)
+}
+
+fn wait_for_pooler(
+    control: &Client,
+    status: ClusterStatus,
+    progress: &dyn Progress,
+) -> anyhow::Result<ClusterStatus> {
+    let begun = Instant::now();
+    let pending = |now: &ClusterStatus| match pooler::blocked_logins(&now.cluster) {
+        Some(why) if begun.elapsed() >= UNBLOCKED_WITHIN => {
+            bail!("{why}\nThe pooler stays on, and admits clients once that is corrected")
+        }
+        blocked => Ok(blocked),
+    };
+    wait_until(control, status, None, progress, &pending)?.context("the cluster has been deleted")
 }
 
 fn wait_for_declaration(

@@ -19,6 +19,7 @@ use crate::backups::Retention;
 use crate::cluster_settings::{installed_engines, master_name};
 use crate::declarations::Declared;
 use crate::front_end::FrontEnd;
+use crate::pooler;
 use crate::request::{Credentials, NewCluster, ParameterChange, Request};
 use crate::volumes::lookup;
 
@@ -111,6 +112,8 @@ pub(super) struct Changed {
     pub master: bool,
     pub retention: bool,
     pub declaration: bool,
+    /// Whether it turns the pooler on, or confirms that it is.
+    pub pooler: bool,
 }
 
 /// Checks the options and requests a new cluster.
@@ -129,7 +132,7 @@ pub fn create(
         request.master = Some(settings.credentials(engine.profile().superuser)?);
     }
     request.parameters = ParameterChange::Replace(settings.parameters());
-    request.pooler = settings.pooler(None)?;
+    request.pooler = settings.pooler(false)?;
     request.annotations = locale_edits(options, &engine)?;
     for name in free_names(control, name, options.instances)? {
         request.new_instances.push(instance_spec(name, settings.class.as_deref())?);
@@ -144,6 +147,7 @@ pub fn create(
     };
     let status = request.create(&FrontEnd::command(control), &new, progress)?;
     let changed = Changed {
+        pooler: settings.pooler == Some(true),
         retention: finish_retention(control, name, settings)?,
         declaration: settings.declared.is_some(),
         ..Changed::default()
@@ -164,18 +168,16 @@ impl Settings {
         }
     }
 
-    fn pooler(&self, present: Option<Pooler>) -> anyhow::Result<Option<Option<Pooler>>> {
-        let is_on = self.pooler.unwrap_or(present.is_some());
+    fn pooler(&self, was_on: bool) -> anyhow::Result<Option<pooler::Change>> {
+        let is_on = self.pooler.unwrap_or(was_on);
         ensure!(
             is_on || self.pooler_connections.is_none(),
             "--pooler-connections needs --pooler on"
         );
-        let mut wanted = present.unwrap_or_default();
-        if let Some(count) = self.pooler_connections {
-            wanted.connections = Some(count).filter(|count| *count > 0);
-        }
+        let connections = self.pooler_connections.map(|count| (count > 0).then_some(count));
+        let change = if is_on { pooler::Change::On { connections } } else { pooler::Change::Off };
         let is_given = self.pooler.is_some() || self.pooler_connections.is_some();
-        Ok(is_given.then_some(is_on.then_some(wanted)))
+        Ok(is_given.then_some(change))
     }
 
     fn parameters(&self) -> Parameters {
@@ -222,6 +224,7 @@ pub fn modify(
     let request = translate(control, &control.cluster(name)?.cluster, options, progress)?;
     let (status, before) = request.modify_latest(&FrontEnd::command(control), name, progress)?;
     let mut changed = Changed {
+        pooler: settings.pooler == Some(true),
         master: request.master.is_some(),
         declaration: settings.declared.is_some(),
         ..Changed::default()
@@ -242,7 +245,7 @@ fn translate(
 ) -> anyhow::Result<Request> {
     let settings = &options.settings;
     let mut request = settings.request();
-    request.pooler = settings.pooler(Pooler::of(cluster))?;
+    request.pooler = settings.pooler(Pooler::of(cluster).is_some())?;
     let sets_parameters = !settings.parameters.is_empty() || !options.unset.is_empty();
     if sets_parameters {
         let mut set = settings.parameters();

@@ -131,6 +131,8 @@ fn pending(status: &ClusterStatus, only: Option<&str>) -> anyhow::Result<Option<
         || !is_served
         || !POOLER.is_in(&status.cluster.annotations)
         || crate::pooler::is_ready(&status.cluster)
+        // This may last, and the request may be a step towards the cure.
+        || crate::pooler::blocked_logins(&status.cluster).is_some()
     {
         return Ok(None);
     }

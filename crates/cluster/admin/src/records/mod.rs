@@ -8,5 +8,6 @@ pub mod groups;
 mod ignored;
 pub mod login;
 pub mod operations;
+pub mod proxies;
 pub mod snapshots;
 pub mod store;

@@ -18,6 +18,7 @@ mod options;
 pub(crate) mod overview;
 mod parameters;
 mod proxies;
+mod proxy_endpoints;
 mod proxy_targets;
 mod restore;
 mod snapshots;
@@ -46,6 +47,7 @@ const ALL: &[&[Action]] = &[
     instances::ACTIONS,
     parameters::ACTIONS,
     proxies::ACTIONS,
+    proxy_endpoints::ACTIONS,
     proxy_targets::ACTIONS,
     restore::ACTIONS,
     snapshots::ACTIONS,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use admin::Log;
 use admin::backups::Retention;
+use admin::pooler::Change;
 use admin::records::groups::Group;
 use admin::request::{NewCluster, ParameterChange, Request};
 use registry::annotations::{self, Edits, Tags};
-use registry::pooling::Pooler;
 use registry::sizes::{SERVERLESS, class_edits, class_of};
 use registry::{ClusterChange, ClusterStatus, DbCluster, EngineVersion};
 
@@ -56,7 +56,7 @@ pub(super) fn read(
     request.forwards_globally = forwards("EnableGlobalWriteForwarding")?;
     request.pooler = params
         .flag("EnablePooler")?
-        .map(|is_on| is_on.then(|| known.and_then(Pooler::of).unwrap_or_default()));
+        .map(|is_on| if is_on { Change::On { connections: None } } else { Change::Off });
     if let Some(scaling) = params.field("ServerlessV2ScalingConfiguration") {
         read_scaling(&mut request, scaling, known)?;
     }

@@ -1,6 +1,7 @@
 //! Actions on a DB proxy's one target group, and on the cluster that is registered with it.
 
 use admin::Log;
+use admin::pooler::{self, Change};
 use admin::records::store::Stored;
 use admin::request::Request;
 use registry::pooling::{PERCENT_DEFAULT, Pooler, WAIT_SECONDS_DEFAULT, WRITER_ENDPOINT};
@@ -24,6 +25,8 @@ const POOL: &str = "ConnectionPoolConfig";
 const POOL_FIELDS: [&str; 3] =
     ["MaxConnectionsPercent", "MaxIdleConnectionsPercent", "ConnectionBorrowTimeout"];
 const IDLE_PERCENT_DEFAULT: u8 = 50;
+/// AWS allows 300 seconds, but release 0.4.0 took this many.
+const WAIT_SECONDS_MAX: u32 = 3600;
 
 pub(super) const ACTIONS: &[Action] = &[
     action("DescribeDBProxyTargetGroups", list_groups, &[NAME, GROUP, listing::PARAMETERS]),
@@ -42,7 +45,10 @@ fn with_group(state: &State<'_>, params: &Params) -> Result<Stored<Proxy>> {
     require(group == DEFAULT, || TARGET_GROUP.not_found(group)).map(|()| proxy)
 }
 
-fn describe_group(state: &State<'_>, proxy: &Proxy) -> Value {
+fn describe_group(state: &State<'_>, proxy: &Proxy, settings: &Pooler) -> Value {
+    // A number of connections, which AWS has no field for, replaces the default share.
+    let percent_default = if settings.connections.is_some() { 100 } else { PERCENT_DEFAULT };
+    let idle_default = settings.percent.map_or(IDLE_PERCENT_DEFAULT, |percent| percent / 2);
     json!({
         NAME: proxy.name,
         GROUP: DEFAULT,
@@ -50,9 +56,9 @@ fn describe_group(state: &State<'_>, proxy: &Proxy) -> Value {
         "IsDefault": true,
         "Status": "available",
         POOL: {
-            POOL_FIELDS[0]: proxy.settings.percent.unwrap_or(PERCENT_DEFAULT),
-            POOL_FIELDS[1]: proxy.idle_percent.unwrap_or(IDLE_PERCENT_DEFAULT),
-            POOL_FIELDS[2]: proxy.settings.wait_seconds.unwrap_or(WAIT_SECONDS_DEFAULT),
+            POOL_FIELDS[0]: settings.percent.unwrap_or(percent_default),
+            POOL_FIELDS[1]: proxy.idle_percent.unwrap_or(idle_default),
+            POOL_FIELDS[2]: settings.wait_seconds.unwrap_or(WAIT_SECONDS_DEFAULT),
             "SessionPinningFilters": [],
         },
         "CreatedDate": proxy.created.to_string(),
@@ -61,7 +67,8 @@ fn describe_group(state: &State<'_>, proxy: &Proxy) -> Value {
 }
 
 fn list_groups(state: &State<'_>, params: &Params) -> Result<Value> {
-    GROUPS.page(params, [describe_group(state, &with_group(state, params)?.value)])
+    let proxy = with_group(state, params)?.value;
+    GROUPS.page(params, [describe_group(state, &proxy, &proxy.settings_in_force(&state.clusters))])
 }
 
 fn modify_group(state: &State<'_>, params: &Params) -> Result<Value> {
@@ -80,19 +87,23 @@ fn modify_group(state: &State<'_>, params: &Params) -> Result<Value> {
         proxy.settings.percent = pool.number(POOL_FIELDS[0], 1..=100)?.or(proxy.settings.percent);
         proxy.idle_percent = pool.number(POOL_FIELDS[1], 0..=100)?.or(proxy.idle_percent);
         proxy.settings.wait_seconds =
-            pool.number(POOL_FIELDS[2], 1..=3600)?.or(proxy.settings.wait_seconds);
+            pool.number(POOL_FIELDS[2], 0..=WAIT_SECONDS_MAX)?.or(proxy.settings.wait_seconds);
     }
     proxy.updated = Time::now();
-    save(state, &mut stored)?;
-    Ok(json!({ "DBProxyTargetGroup": describe_group(state, &stored.value) }))
+    let settings = save(state, &mut stored)?;
+    Ok(json!({ "DBProxyTargetGroup": describe_group(state, &stored.value, &settings) }))
 }
 
 /// The cluster, and each of its instances.
 fn describe_targets(state: &State<'_>, status: &ClusterStatus) -> Vec<Value> {
     let cluster = &status.cluster;
+    let blocked = pooler::blocked_logins(cluster);
     let instances = cluster.instances.iter().zip(&status.instances).map(|(instance, observed)| {
-        let health = match (observed.state, admin::pooler::is_ready(cluster)) {
+        let health = match (observed.state, pooler::is_ready(cluster)) {
             (DbState::Available, true) => json!({ "State": "AVAILABLE" }),
+            (DbState::Available, false) if blocked.is_some() => {
+                json!({ "State": "UNAVAILABLE", "Reason": "CONNECTION_FAILED", "Description": blocked })
+            }
             (DbState::Available, false) => json!({ "State": "REGISTERING", "Description": status.problem }),
             _ => json!({ "State": "UNAVAILABLE", "Reason": "UNREACHABLE", "Description": observed.problem }),
         };
@@ -121,7 +132,8 @@ fn only_cluster(params: &Params) -> Result<&str> {
 fn register(state: &State<'_>, params: &Params) -> Result<Value> {
     let (mut proxy, status) = (with_group(state, params)?, state.cluster(only_cluster(params)?)?);
     state.require_alive(status)?;
-    for other in proxies::all(state.control)? {
+    let mut all = proxies::all(state.control)?;
+    for other in &all {
         let Some(target) = other.value.cluster(&state.clusters).map(|status| &status.cluster)
         else {
             continue;
@@ -134,10 +146,20 @@ fn register(state: &State<'_>, params: &Params) -> Result<Value> {
             Error::new("DBProxyTargetAlreadyRegisteredFault", message)
         })?;
     }
+    if proxy.value.has_read_only_endpoint() {
+        pooler::check_read_only(status.cluster.write_forwarding).map_err(refused)?;
+    }
+    // The cluster leaves a proxy that it had until its pooler was turned off.
+    all.retain(|other| other.key != proxy.key && other.value.targets(&status.cluster));
+    for mut previous in all {
+        previous.value.target = None;
+        previous.save(state.control)?;
+    }
     let changed = set_pooler(state, status, Some(&proxy.value))?;
     // The API gives no port for a proxy.
     if changed.cluster.client_host(WRITER_ENDPOINT).is_none() {
-        let undo = Request { pooler: Some(Pooler::of(&status.cluster)), ..Request::default() };
+        let before = Pooler::of(&status.cluster).map_or(Change::Off, Change::Replace);
+        let undo = Request { pooler: Some(before), ..Request::default() };
         undo.modify(&state.api.front, &changed, &Log).map_err(refused)?;
         return Err(invalid_state(
             &status.cluster,
@@ -156,10 +178,9 @@ fn list_targets(state: &State<'_>, params: &Params) -> Result<Value> {
 
 fn deregister(state: &State<'_>, params: &Params) -> Result<Value> {
     let (mut proxy, name) = (with_group(state, params)?, only_cluster(params)?);
-    let found = proxy
-        .value
-        .cluster(&state.clusters)
-        .filter(|status| status.cluster.name.eq_ignore_ascii_case(name));
+    let found = state.clusters.iter().find(|status| {
+        proxy.value.targets(&status.cluster) && status.cluster.name.eq_ignore_ascii_case(name)
+    });
     let missing = || {
         Error::new(
             "DBProxyTargetNotFoundFault",

@@ -6,7 +6,7 @@ use registry::annotations::{self, Edits, Tags};
 use serde_json::{Value, json};
 
 use super::action::{Action, action};
-use super::{automated, blue_green, global, proxies};
+use super::{automated, blue_green, global, proxy_endpoints};
 use crate::model::names::{
     CLUSTER, CLUSTER_GROUP, DEPLOYMENT, ENDPOINT, GLOBAL, INSTANCE, INSTANCE_GROUP, PROXY,
     PROXY_ENDPOINT, SNAPSHOT, SUBNET_GROUP, split_arn,
@@ -142,7 +142,7 @@ fn of_proxy_or_deployment<'a>(
     }
     let (mut proxy, endpoint) = match kind {
         _ if kind == PROXY.arn => (crate::model::proxies::find(control, name)?, String::new()),
-        _ if kind == PROXY_ENDPOINT.arn => proxies::find_endpoint(state, name)?,
+        _ if kind == PROXY_ENDPOINT.arn => proxy_endpoints::find_endpoint(state, name)?,
         _ => return Ok(None),
     };
     let old = proxy.value.endpoints.get(&endpoint).map_or(&proxy.value.tags, |it| &it.tags).clone();

@@ -1,65 +1,16 @@
-//! DB proxies. One is a name and settings for the pooler of the cluster that is registered with it.
+//! Finds DB proxies, and keeps each in step with its cluster's pooler (rule A11).
 
-use std::collections::BTreeMap;
-
-use admin::records::store::{self, Stored};
-use registry::annotations::Tags;
+use admin::Log;
+use admin::pooler::Change;
+pub(crate) use admin::records::proxies::{Endpoint, Proxy, all};
+use admin::records::store::Stored;
+use admin::request::Request;
 use registry::pooling::Pooler;
 use registry::{Client, ClusterStatus};
-use serde::{Deserialize, Serialize};
 
 use super::names::PROXY;
-use crate::{Result, Time};
-
-const FOLDER: &str = "rds/proxies/";
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Proxy {
-    pub id: String,
-    pub name: String,
-    pub created: Time,
-    pub updated: Time,
-    pub settings: Pooler,
-    /// The `endpoints_id` of its cluster.
-    pub target: Option<u64>,
-    pub endpoints: BTreeMap<String, Endpoint>,
-    pub tags: Tags,
-    // AWS requires these, and they are only kept.
-    pub role: String,
-    pub subnets: Vec<String>,
-    pub auth: Vec<BTreeMap<String, String>>,
-    pub idle_percent: Option<u8>,
-}
-
-/// Another name for one of the two pooled endpoints.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Endpoint {
-    pub id: String,
-    pub created: Time,
-    pub is_read_only: bool,
-    pub subnets: Vec<String>,
-    pub tags: Tags,
-}
-
-impl Proxy {
-    /// None if that has been deleted, or its pooler turned off.
-    pub fn cluster<'a>(&self, all: &'a [ClusterStatus]) -> Option<&'a ClusterStatus> {
-        all.iter().find(|status| {
-            Some(status.cluster.endpoints_id()) == self.target
-                && Pooler::of(&status.cluster).is_some()
-        })
-    }
-
-    pub fn stored(self) -> Stored<Proxy> {
-        Stored::new(format!("{FOLDER}{}", self.id), self)
-    }
-}
-
-pub(crate) fn all(control: &Client) -> Result<Vec<Stored<Proxy>>> {
-    Ok(store::list(control, FOLDER)?)
-}
+use crate::errors::refused;
+use crate::{Api, Result};
 
 /// By its name or its id.
 pub(crate) fn find(control: &Client, given: &str) -> Result<Stored<Proxy>> {
@@ -67,4 +18,40 @@ pub(crate) fn find(control: &Client, given: &str) -> Result<Stored<Proxy>> {
         proxy.value.name.eq_ignore_ascii_case(given) || proxy.value.id == given
     };
     all(control)?.into_iter().find(is_it).ok_or_else(|| PROXY.not_found(given))
+}
+
+/// Gives a cluster's pooler what its proxy requires, from both records as they are now.
+pub(crate) fn align_pooler(api: &Api, cluster: &str) -> Result<ClusterStatus> {
+    let request = Request { pooler: Some(Change::FollowProxy), ..Request::default() };
+    let (status, _) = request.modify_latest(&api.front, cluster, &Log).map_err(refused)?;
+    Ok(status)
+}
+
+/// Finishes the requests that were cut short between the two records, and corrects what release 0.4.0 has stored.
+pub(crate) fn reconcile(api: &Api, clusters: &[ClusterStatus]) -> Result<()> {
+    if clusters.iter().all(|status| Pooler::of(&status.cluster).is_none()) {
+        return Ok(());
+    }
+    let proxies = all(&api.control)?;
+    for proxy in &proxies {
+        let Some(ClusterStatus { cluster, .. }) = proxy.value.cluster(clusters) else { continue };
+        let differs = Change::FollowProxy.applied(cluster, &proxies) != Pooler::of(cluster)
+            || proxy.value.clone().adopt_settings(clusters);
+        if differs
+            && !crate::state::is_being_removed(cluster)
+            && let Err(error) = reconcile_one(api, proxy.clone(), &cluster.name)
+        {
+            tracing::warn!(%error, cluster = cluster.name, "cannot apply a proxy's settings yet");
+        }
+    }
+    Ok(())
+}
+
+fn reconcile_one(api: &Api, mut proxy: Stored<Proxy>, cluster: &str) -> Result<()> {
+    // This status is newer than the proxy's record, so that never gets older settings than it has.
+    let status = align_pooler(api, cluster)?;
+    if proxy.value.adopt_settings(&[status]) {
+        proxy.save(&api.control)?;
+    }
+    Ok(())
 }

@@ -21,7 +21,7 @@ use admin::records::snapshots::Status;
 use admin::records::{self, events};
 
 use self::observer::Observer;
-use crate::model::groups;
+use crate::model::{groups, proxies};
 use crate::{Api, Result, errors, state};
 
 const IDLE_TURN: Duration = Duration::from_secs(2);
@@ -137,6 +137,7 @@ impl Reconciler {
         self.operations.turn(&operations)?;
         let all = clusters.iter().map(|status| &status.cluster);
         groups::reconcile(control, all.filter(|it| !state::is_being_removed(it)))?;
+        proxies::reconcile(api, &clusters)?;
         if self.expired.is_none_or(|at| at.elapsed() > EXPIRE_EVERY) {
             events::expire(control)?;
             records.sweep(control, &clusters)?;
