@@ -297,6 +297,32 @@ tests:
         exp_alerts:
           - exp_labels: {job: sixfold-bad, instance: h, name: "n", severity: warning}
             exp_annotations: {summary: "Router n keeps refusing clients."}
+  - name: SixfoldPoolLoginsBlocked
+    interval: 1m
+    input_series:
+      - series: 'sixfold_router_pool_logins_blocked{job="sixfold-bad",instance="h",db_cluster="c",endpoint="e"}'
+        values: 1x40
+      - series: 'sixfold_router_pool_logins_blocked{job="sixfold-good",instance="h",db_cluster="c",endpoint="e"}'
+        values: 0x29 1 0x10
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldPoolLoginsBlocked
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, db_cluster: c, endpoint: e, severity: critical}
+            exp_annotations: {summary: "No client can log in at pooled endpoint e of cluster c."}
+  - name: SixfoldPoolRulesUnsupported
+    interval: 1m
+    input_series:
+      - series: 'sixfold_router_pool_unsupported{job="sixfold-bad",instance="h",db_cluster="c",endpoint="e"}'
+        values: 3x40
+      - series: 'sixfold_router_pool_unsupported{job="sixfold-good",instance="h",db_cluster="c",endpoint="e"}'
+        values: 0x25 3x15
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SixfoldPoolRulesUnsupported
+        exp_alerts:
+          - exp_labels: {job: sixfold-bad, instance: h, db_cluster: c, endpoint: e, severity: warning}
+            exp_annotations: {summary: "Pooled endpoint e of cluster c refuses clients whose rules, roles or settings it cannot represent."}
   - name: SixfoldWriteForwardingFailing
     interval: 1m
     input_series:

@@ -130,6 +130,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Router {{ $labels.name }} keeps refusing clients."
+      - alert: SixfoldPoolLoginsBlocked
+        expr: sixfold_router_pool_logins_blocked > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No client can log in at pooled endpoint {{ $labels.endpoint }} of cluster {{ $labels.db_cluster }}."
+      - alert: SixfoldPoolRulesUnsupported
+        expr: sixfold_router_pool_unsupported > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pooled endpoint {{ $labels.endpoint }} of cluster {{ $labels.db_cluster }} refuses clients whose rules, roles or settings it cannot represent."
       - alert: SixfoldWriteForwardingFailing
         expr: rate(sixfold_forward_failures_total[5m]) > 0
         for: 10m

@@ -121,6 +121,9 @@ pub(super) fn cluster(
     if let Effect::Failed(problems) = declarations::effect(status) {
         out += &format!("\nwarning: the declaration is not in force: {problems}");
     }
+    out.extend(
+        admin::pooler::warnings(cluster).iter().map(|warning| format!("\nwarning: {warning}")),
+    );
     out.extend(installation::host::port_warnings(cluster).map(|warning| format!("\n{warning}")));
     out.extend(
         cluster

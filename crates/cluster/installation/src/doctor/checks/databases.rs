@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use admin::global::{HOW_TO_MATCH_RULES, Report};
 use input::size;
-use registry::{ClusterStatus, DbState, HostStatus, NODE_SILENT_MS};
+use registry::{ClusterStatus, DbCluster, DbState, HostStatus, NODE_SILENT_MS};
 
 use super::shared::{need_control, start_remedy};
 use crate::doctor::facts::{Facts, Setup};
@@ -29,6 +29,7 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
                 &show,
             );
         }
+        pooler(cluster, findings);
         let failed = instances.iter().filter(|instance| instance.state == DbState::Failed);
         for instance in failed.clone() {
             let why = instance.problem.as_deref().unwrap_or("the cause is unknown");
@@ -95,6 +96,14 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
         }
     }
     findings.otherwise("no cluster or instance has failed");
+}
+
+fn pooler(cluster: &DbCluster, findings: &mut Findings) {
+    for warning in admin::pooler::warnings(cluster) {
+        let level = if warning.blocks_logins { Level::Failure } else { Level::Warning };
+        findings.problem(level, format!("in cluster {}, {warning}", cluster.name),
+"correct that, and the pooler follows by itself; until then, these clients can use the direct endpoints");
+    }
 }
 
 pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {

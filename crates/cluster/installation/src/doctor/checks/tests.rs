@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use admin::nodes::Survey;
+use registry::annotations::POOL_WARNINGS;
 use registry::{
     ArchiverStatus, BackupConfig, BackupState, ControlStatus, Health, HostMark, NodeState, Stall,
     StallCause, VolumeHealth,
@@ -157,6 +158,29 @@ fn a_host_without_mtu_probing_and_a_failing_download_are_named() {
             &[("pages", level, text)],
         );
     }
+}
+
+#[test]
+fn blocked_logins_are_a_failure_and_what_a_pooler_cannot_represent_is_named_once() {
+    let endpoint = |name: &str, blocked: Option<&str>| {
+        let warnings = json!({"logins_blocked": blocked, "unsupported": ["line 3"]});
+        registry::DbEndpoint {
+            name: name.to_owned(),
+            target: registry::EndpointTarget::Writer,
+            listeners: Vec::new(),
+            annotations: [(POOL_WARNINGS.name.to_owned(), warnings.to_string())].into(),
+        }
+    };
+    let endpoints = [endpoint("one", Some("no rules")), endpoint("two", None)];
+    let cluster = json!({"name": "shop", "endpoints": endpoints});
+    let status = json!({"cluster": cluster, "state": "available", "instances": []});
+    expect(
+        |facts| control(facts).clusters.push(serde_json::from_value(status).expect("a cluster")),
+        &[
+            ("clusters", Failure, "logins are blocked at one: no rules"),
+            ("clusters", Warning, "at one and two: line 3"),
+        ],
+    );
 }
 
 #[test]
