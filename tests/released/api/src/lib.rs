@@ -2,7 +2,7 @@
 //! in the crate that changed, with a re-export or a new item beside the old one; never edit these lists.
 //!
 //! The modules named after crates have the paths of 0.1.0. `v0_2` is generated, and also checks the signatures, fields,
-//! variants and trait implementations of 0.2.0. `v0_3` does the same for what 0.3.0 added.
+//! variants and trait implementations of 0.2.0. `v0_3` and `v0_4` do the same for what those releases added.
 
 #![allow(unused_imports, deprecated, reason = "naming the paths is the test")]
 
@@ -49,6 +49,9 @@ mod v0_2;
 #[rustfmt::skip]
 #[allow(unused, let_underscore_lock, clippy::all, clippy::undocumented_unsafe_blocks, reason = "generated, and never run")]
 mod v0_3;
+#[rustfmt::skip]
+#[allow(unused, let_underscore_lock, clippy::all, clippy::undocumented_unsafe_blocks, reason = "generated, and never run")]
+mod v0_4;
 
 /// A value of any type, for code that is only type-checked.
 #[allow(dead_code, reason = "its callers are never run")]
