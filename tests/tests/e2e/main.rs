@@ -1,5 +1,6 @@
 //! End-to-end tests: the real binary and real PostgreSQL. One module a subject; see `docs/internals/testing.md`.
 
+mod access;
 mod agent;
 mod archivers;
 mod backup;
