@@ -42,7 +42,7 @@ help:
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
-	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.3.0 for one)"
+	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.4.0 for one)"
 	@echo "make test-arm        Cross-compile for arm64, and run the tour and the unit tests under emulation"
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
@@ -372,16 +372,18 @@ test-postgres: install build
 	$(call run_release,sixfold-tests,full) $(ARGS)
 
 # The releases. Each is unpacked from git history into target/released-COMMIT, and built there unless
-# SIXFOLD_RELEASE_DIR (the last release), SIXFOLD_RELEASE_0_2_DIR or SIXFOLD_RELEASE_0_1_DIR names its binaries.
-LAST_RELEASE := 0.3.0
-ALL_RELEASES := 0.1.0 0.2.0 $(LAST_RELEASE)
+# SIXFOLD_RELEASE_DIR (the last release), SIXFOLD_RELEASE_0_3_DIR or the like names its binaries.
+LAST_RELEASE := 0.4.0
+ALL_RELEASES := 0.1.0 0.2.0 0.3.0 $(LAST_RELEASE)
 RELEASES ?= $(ALL_RELEASES)
 COMMIT_0.1.0 := 07f8ca0
 COMMIT_0.2.0 := b73bb48
 COMMIT_0.3.0 := ef0e47d7
+COMMIT_0.4.0 := 29448e40
 BINARIES_0.1.0 := $(SIXFOLD_RELEASE_0_1_DIR)
 BINARIES_0.2.0 := $(SIXFOLD_RELEASE_0_2_DIR)
-BINARIES_0.3.0 := $(SIXFOLD_RELEASE_DIR)
+BINARIES_0.3.0 := $(SIXFOLD_RELEASE_0_3_DIR)
+BINARIES_0.4.0 := $(SIXFOLD_RELEASE_DIR)
 source_of = $(CURDIR)/target/released-$(COMMIT_$(1))
 binaries_of = $(abspath $(or $(BINARIES_$(1)),$(call source_of,$(1))/target/release))
 # As in the names of tests: 0_2.

@@ -11,7 +11,7 @@ image-files:
 image: install-image-tools image-files
 	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix target/release/,$(IMAGE_FILES))
 
-test-kubernetes: install install-mysql install-kubernetes install-image-tools install-pg16 last-release target/argocd/bin/argocd target/prometheus/bin/prometheus
+test-kubernetes: install install-mysql install-kubernetes install-image-tools install-pg16 release-0.3.0 last-release target/argocd/bin/argocd target/prometheus/bin/prometheus
 	$(BUILD_TESTS)
 	$(WITH_RELEASE) kubernetes::full::$(ARGS)
 

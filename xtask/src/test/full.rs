@@ -24,6 +24,7 @@ const SUITES: &[&str] = &[
     "make release-0.1.0",
     "make release-0.2.0",
     "make release-0.3.0",
+    "make release-0.4.0",
     "make test-upgrade",
     "make test-install",
     "make test-arm-tour",

@@ -131,7 +131,7 @@ fn the_chart_and_the_image_give_a_cluster_that_outlives_its_writer() -> Result<(
 fn the_package_upgrades_three_hosts_with_encryption_and_backup() -> Result<()> {
     let package = artefact("*deb12*.deb")?;
     upgrade_package_of(
-        Release::V0_3,
+        Release::LAST,
         Installation::with_package(hosts(Debian::Bookworm)?, package)?,
     )
 }

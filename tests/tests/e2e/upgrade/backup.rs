@@ -115,10 +115,13 @@ fn continue_backup_of(version: Release) -> Result<()> {
     ensure!(intervals.len() == 1, "a gap: {ended:#}");
     hosts.sixfold("backup verify --storage-only")?;
 
-    // The release says that it does not know the format.
     hosts.cli = release;
-    let refused = check_restore(&mut hosts, &points[points.len() - 1], "--eager").err();
-    let said = refused.map(|error| format!("{error:#}")).unwrap_or_default();
+    let restored = check_restore(&mut hosts, &points[points.len() - 1], "--eager");
+    if version >= Release::V0_4 {
+        return restored;
+    }
+    // An earlier release says that it does not know the format.
+    let said = restored.err().map(|error| format!("{error:#}")).unwrap_or_default();
     ensure!(said.lines().next().is_some_and(|line| line.contains("format 3")), "{said}");
     Ok(())
 }

@@ -80,12 +80,51 @@ const THIRD: Unlisted = Unlisted {
         "run import --ignore=locales",
     ],
 };
+const FOURTH: Unlisted = Unlisted {
+    roles: &[],
+    commands: &[],
+    lines: &[
+        "run backup restart --cluster=a1",
+        "run backup restart a1",
+        "run backup retention --cluster=a1",
+        "run backup status --cluster=a1",
+        "run backup status a1",
+        "run backup verify --cluster=a1",
+        "run backup verify a1",
+        "run blue-green create --to=18",
+        "run compute --own-group-only",
+        "run dns rotate-ca finish",
+        "run dns rotate-ca prepare",
+        "run dns rotate-ca switch",
+        "run export --cluster=a1",
+        "run export a1",
+        "run failover --cluster=a1",
+        "run failover a1",
+        "run global create --cluster=a1",
+        "run import --ignore=identity",
+        "run import --pg-version=18",
+        "run operation list a1",
+        "run replica list --cluster=a1",
+        "run replica list a1",
+        "run restore --cluster=a1",
+        "run settings show --cluster=a1",
+        "run snapshot create --cluster=a1",
+        "run snapshot delete --cluster=a1",
+        "run snapshot list --cluster=a1",
+        "run snapshot list a1",
+        "run status --cluster=a1",
+        "run status a1",
+        "run verify-volume --cluster=a1",
+        "run verify-volume a1",
+    ],
+};
 
 /// What the help of a release does not show, including that of earlier releases.
 pub fn unlisted(release: Release) -> &'static [&'static Unlisted] {
     match release {
         Release::V0_2 => &[&SECOND],
         Release::V0_3 => &[&FIRST, &SECOND, &THIRD],
+        Release::V0_4 => &[&FIRST, &SECOND, &THIRD, &FOURTH],
     }
 }
 

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use serde_json::Value;
+use tests::cluster::endpoints::Endpoint;
 use tests::cluster::systemd::eventually;
 use tests::cluster::{PATIENCE, connect_to, free_port_pairs, signal, wait_for_exit};
 
-use super::{Build, Cluster};
+use super::{Build, Cluster, list};
 
 /// How far a second region's endpoints are from the first's.
 pub const REGION_PORTS: u16 = 100;
@@ -72,6 +73,14 @@ impl Dev {
 
     pub fn connect(&self) -> Result<Client> {
         connect_to(self.port)
+    }
+
+    /// An endpoint of one of its clusters, at its first address.
+    pub fn endpoint(&self, cluster: &str, name: &str) -> Result<Endpoint> {
+        let shown = self.json(&format!("cluster show {cluster}"))?;
+        let found = list(&shown["endpoints"]).iter().find(|endpoint| endpoint["name"] == name);
+        let address = found.and_then(|endpoint| endpoint["addresses"][0].as_str());
+        Ok(Endpoint(address.with_context(|| format!("no endpoint {name} in {shown}"))?.parse()?))
     }
 
     /// Takes a snapshot, once the archiver has created the backup.

@@ -17,6 +17,7 @@ mod kubernetes;
 mod large_volume;
 mod mariadb;
 mod outputs;
+mod pooler;
 mod release;
 mod rolling;
 

@@ -217,6 +217,12 @@ pub fn tour(dev: &Dev, expected: &Lines) -> Result<Lines> {
     dev.sixfold("replica add")?;
     dev.wait_for_instance("replica-1", "replica")?;
     dev.sixfold("node wait")?;
+    // Each look restarts the replica, which may then be too young to have measured its hold.
+    if expected.contains("replica list | .replicas[].hold.node string") {
+        dev.wait_for("replica list", "the replica's hold is known", |listed| {
+            listed["replicas"][0]["hold"]["node"].is_string()
+        })?;
+    }
     let mut tour = Tour::new(dev)?;
     tour.settle(expected, Tour::look)?;
     tour.administer()?;

@@ -12,11 +12,12 @@ use super::Build;
 pub(crate) enum Release {
     V0_2,
     V0_3,
+    V0_4,
 }
 
 impl Release {
-    pub const ALL: [Release; 2] = [Release::V0_2, Release::V0_3];
-    pub const LAST: Release = Release::V0_3;
+    pub const ALL: [Release; 3] = [Release::V0_2, Release::V0_3, Release::V0_4];
+    pub const LAST: Release = Release::V0_4;
 
     /// Runs a test for each release whose binaries the Makefile has named, newest first.
     pub fn for_each_built(test: impl Fn(Release) -> Result<()>) -> Result<()> {
@@ -31,6 +32,7 @@ impl Release {
     fn variable(self, suffix: &str) -> String {
         match self {
             Release::V0_2 => format!("SIXFOLD_RELEASE_0_2_{suffix}"),
+            Release::V0_3 => format!("SIXFOLD_RELEASE_0_3_{suffix}"),
             Release::LAST => format!("SIXFOLD_RELEASE_{suffix}"),
         }
     }
@@ -66,6 +68,7 @@ impl fmt::Display for Release {
         formatter.write_str(match self {
             Release::V0_2 => "0.2.0",
             Release::V0_3 => "0.3.0",
+            Release::V0_4 => "0.4.0",
         })
     }
 }

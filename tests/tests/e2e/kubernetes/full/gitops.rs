@@ -6,7 +6,11 @@ use tests::cluster::PATIENCE;
 use tests::cluster::kubernetes::Nodes;
 use tests::cluster::systemd::eventually;
 
-use super::{CHART, OLD_CHART, OLD_TAG, SIXFOLD, Step, databases, installed, observers, refused};
+use super::{
+    CHART, LAST_CHART, OLD_CHART, OLD_RELEASE, SIXFOLD, Step, databases, installed, observers,
+    refused,
+};
+use crate::upgrade::Release;
 
 /// The test's Prometheus is outside the pods' network.
 const VALUES: &str = "backup.claim=backup,import.namespaces={default},operator.replicas=1,monitoring.allowFrom[0].ipBlock.cidr=10.9.0.1/32";
@@ -39,10 +43,10 @@ const UNDER_THE_LEDGER: &[Step] = &[
 #[test]
 #[ignore = "needs root and builds the image; run `make test-kubernetes`"]
 fn the_same_manifests_lead_through_an_upgrade_harmful_changes_and_a_total_loss() -> Result<()> {
-    let nodes = &super::start()?;
+    let nodes = &super::start(&[OLD_RELEASE, Release::LAST])?;
     nodes.inside(|| {
         nodes.step("the installation", || {
-            apply(nodes, OLD_CHART, "")?;
+            apply(nodes, LAST_CHART, "")?;
             nodes.sh("kubectl wait crd --all --for condition=Established
                 kubectl create secret generic passwords --from-literal password=first --from-literal web=second")?;
             nodes.apply("Cluster", "shop", SHOP)?;
@@ -114,7 +118,7 @@ fn refuses_values(nodes: &Nodes) -> Result<()> {
             (CHART, "zones={zone-a,zone-b,zone-d}", true, "the storage volumes are in"),
             (CHART, "etcd.external.prefix=/other", true, "cannot move to another etcd"),
             (CHART, "topologyKey=kubernetes.io/os", false, "does not separate"),
-            (CHART, &format!("image.tag={OLD_TAG}"), false, "correct image.tag"),
+            (CHART, &format!("image.tag={OLD_RELEASE}"), false, "correct image.tag"),
         ],
     )
 }

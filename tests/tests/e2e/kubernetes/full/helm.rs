@@ -7,12 +7,12 @@ use tests::cluster::kubernetes::Nodes;
 use tests::cluster::systemd::eventually;
 use tests::hard::value;
 
-use super::{OLD_CHART, SIXFOLD, Step};
+use super::{OLD_CHART, OLD_RELEASE, SIXFOLD, Step};
 
 const MANUAL: &str = include_str!("../../../../../docs/deploy/kubernetes.md");
 
 const UNDER_THE_LEDGER: &[Step] = &[
-    ("helm upgrade from the last release", upgrades),
+    ("helm upgrade from earlier formats", upgrades),
     ("helm rollback", refuses_rollback),
     ("the writer's pod", |nodes| nodes.delete_writer("shop")),
     ("a zone's storage pods", |nodes| delete(nodes, "pods -l sixfold.io/zone=a")),
@@ -38,7 +38,7 @@ const AFTERWARDS: &[Step] = &[
 #[test]
 #[ignore = "needs root and builds the image; run `make test-kubernetes`"]
 fn a_ledger_loses_nothing_on_three_nodes() -> Result<()> {
-    let nodes = &super::start()?;
+    let nodes = &super::start(&[OLD_RELEASE])?;
     nodes.inside(|| {
         nodes.install_from(OLD_CHART, "")?;
         let first_steps = from_manual("helm install")?.replace("helm install", "# ").replace("psql", "psql -Atc 'select 6 * 7'");

@@ -11,20 +11,26 @@ use tests::cluster::kubernetes::Nodes;
 use tests::cluster::sixfold_binary;
 
 use super::refused;
+use crate::upgrade::Release;
 
 const SIXFOLD: &str = "kubectl -n sixfold exec deploy/sixfold-api -- sixfold";
 const CHART: &str = "deploy/kubernetes/chart";
 /// The last release's.
-const OLD_CHART: &str = r#""$SIXFOLD_RELEASE_SOURCE/deploy/kubernetes/chart""#;
-const OLD_TAG: &str = "0.3.0";
+const LAST_CHART: &str = r#""$SIXFOLD_RELEASE_SOURCE/deploy/kubernetes/chart""#;
+/// The latest release with other stored formats, to which an installation cannot go back.
+const OLD_RELEASE: Release = Release::V0_3;
+const OLD_CHART: &str = r#""$SIXFOLD_RELEASE_0_3_SOURCE/deploy/kubernetes/chart""#;
 
 type Step = (&'static str, fn(&Nodes) -> Result<()>);
 
-/// With this image and the last release's.
-fn start() -> Result<Nodes> {
-    let released = std::env::var_os("SIXFOLD_RELEASE_DIR").context("run `make test-kubernetes`")?;
+/// With this image and those of these releases.
+fn start(releases: &[Release]) -> Result<Nodes> {
     let nodes = Nodes::start(sixfold_binary().parent().context("a directory")?)?;
-    nodes.load_from(released.as_ref(), OLD_TAG).map(|()| nodes)
+    for release in releases {
+        let binaries = release.binaries().context("run `make test-kubernetes`")?;
+        nodes.load_from(&binaries, &release.to_string())?;
+    }
+    Ok(nodes)
 }
 
 /// Waits until the values that were applied last are in effect.

@@ -12,8 +12,15 @@ use super::super::{Cluster as _, NODES, Release, data};
 use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 use crate::mysql::harness::eventually;
 
-pub(super) const FIXTURE: Fixture =
-    Fixture { name: "global", can_run: |_| true, write, left_out: DEV_LEFT_OUT, relocate, open };
+pub(super) const FIXTURE: Fixture = Fixture {
+    name: "global",
+    since: Release::V0_2,
+    can_run: |_| true,
+    write,
+    left_out: DEV_LEFT_OUT,
+    relocate,
+    open,
+};
 
 fn relocate(dir: &Path) -> Result<()> {
     relocate_dev(dir)?;

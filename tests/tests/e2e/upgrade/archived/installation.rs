@@ -19,6 +19,7 @@ use crate::mysql::harness::eventually;
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "installation",
+    since: Release::V0_2,
     can_run: |_| tests::installed::program("etcd") && network().is_some(),
     write,
     left_out: &[
@@ -55,6 +56,8 @@ const HOST_ROUTES: [&str; 11] = [
     "POST /host/secrets",
     "POST /host/secrets/task",
 ];
+const HOST_ROUTES_0_4: [&str; 3] =
+    ["GET /host/domain/ca", "GET /host/jobs", "POST /host/domain/ca"];
 
 fn network() -> Option<Namespaces> {
     Namespaces::new(&HOSTS)
@@ -172,13 +175,13 @@ impl<'a> Installation<'a> {
         let work_mem = if self.release == Release::V0_2 { "4MB" } else { "7MB" };
         ensure!(found == format!("1000|500500|{work_mem}"), "cluster archive has {found}");
         ensure!(self.manage("access-key list")?["access_keys"][0]["name"] == "terraform");
-        if self.release == Release::V0_3 && *self.build == Build::current() {
+        if self.release >= Release::V0_3 && *self.build == Build::current() {
             self.replace_client_ca()?;
         }
         Ok(())
     }
 
-    /// The release's CA for clients can sign for addresses. It is replaced, and clients that follow the steps always connect.
+    /// Replaces the CA for clients, which in 0.3.0 can sign for addresses. Clients that follow the steps always connect.
     fn replace_client_ca(&self) -> Result<()> {
         let fetch = |file: &str| {
             let printed = run(&mut self.command("host3", "dns ca --root host3"))?;
@@ -206,7 +209,8 @@ impl<'a> Installation<'a> {
         };
         let started = self.sql(5432, "select pg_postmaster_start_time()")?;
         fetch("old.crt")?;
-        ensure!(doctor()?.contains("can sign for any IP address"));
+        let warns = doctor()?.contains("can sign for any IP address");
+        ensure!(warns == (self.release == Release::V0_3));
         ensure!(step("host1", "switch").is_err());
         step("host1", "prepare")?;
         fetch("both.crt")?;
@@ -248,7 +252,8 @@ impl<'a> Installation<'a> {
         if self.release == Release::V0_2 {
             return Ok(seen);
         }
-        for route in HOST_ROUTES {
+        let added = HOST_ROUTES_0_4.into_iter().filter(|_| self.release >= Release::V0_4);
+        for route in HOST_ROUTES.into_iter().chain(added) {
             seen.insert(format!("{route} {}", self.request(7310, route)?.0));
         }
         for (service, port) in [("control", 7300), ("host", 7310), ("dns", 7353)] {

@@ -2,6 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
+use tests::Stock;
+use tests::cluster::connect_to;
 use tests::hard::{column, directory_for_postgres};
 
 use super::super::dev::Dev;
@@ -124,6 +126,31 @@ fn manage_0_3(tour: &mut Tour<'_>, volume: &str, expected: &Lines) -> Result<()>
     Ok(())
 }
 
+/// The part of [`manage`] that 0.4.0 added. The fixture `blue_green` tours what needs a deployment or a pooler.
+fn manage_0_4(tour: &mut Tour<'_>, volume: &str, expected: &Lines) -> Result<()> {
+    let dev = tour.dev;
+    let (control, writer) = (dev.address("addresses", "control")?, dev.http_address("writer")?);
+    tour.settle(expected, |tour| {
+        tour.run("node balance")?;
+        for path in ["/balance", "/replicas", "/volumes/{id}/pooled", "/volumes/{id}/switchover"] {
+            tour.get(path, volume)?;
+        }
+        tour.request(&writer, "GET /jobs", "", "").map(drop)
+    })?;
+    for (address, route) in [
+        (&control, "POST /balance"),
+        (&control, "POST /hosts/{id}/fitness"),
+        (&control, "POST /volumes/{id}/fitness"),
+        (&control, "POST /volumes/{id}/switchover"),
+        (&writer, "POST /freeze"),
+        (&writer, "POST /pooler"),
+    ] {
+        tour.request(address, route, "none", "[")?;
+    }
+    tour.run("node balance --pause")?;
+    tour.run("cluster modify-instance main local-1 --set lock_timeout=77s")
+}
+
 /// Tours a local cluster that has backup and the API.
 pub fn manage(tour: &mut Tour<'_>, release: Release, expected: &Lines) -> Result<()> {
     let dev = tour.dev;
@@ -149,7 +176,26 @@ pub fn manage(tour: &mut Tour<'_>, release: Release, expected: &Lines) -> Result
     if release >= Release::V0_3 {
         manage_0_3(tour, &volume, expected)?;
     }
+    if release >= Release::V0_4 {
+        manage_0_4(tour, &volume, expected)?;
+    }
     CHANGING_COMMANDS.into_iter().try_for_each(|command| tour.run(command))
+}
+
+/// The part of [`long_commands`] that 0.4.0 added.
+fn replicate_logically(tour: &mut Tour<'_>) -> Result<()> {
+    let dir = directory_for_postgres()?;
+    let source = Stock::start(dir.path(), &[("wal_level", "logical")])?;
+    connect_to(source.port)?
+        .batch_execute("create table t(n int primary key); insert into t values (1)")?;
+    let from = format!("postgres://postgres@127.0.0.1:{}/postgres", source.port);
+    for command in ["import --logical --check", "import --logical --cutover"] {
+        let arguments = format!("{command} --volume shop --from {from}");
+        // In 0.4.0, a cutover that has to make the copy first succeeds only when it is repeated.
+        tour.run_as(command, &arguments).or_else(|_| tour.run_as(command, &arguments))?;
+    }
+    tour.dev.sixfold("cluster create shop --existing-volume --set wal_level=logical")?;
+    tour.run("blue-green create shop")
 }
 
 /// Tours the commands that copy a whole database.
@@ -173,6 +219,9 @@ pub fn long_commands(build: &Build, release: Release) -> Result<Lines> {
         tour.run("backup restart --volume imported")?;
         dev.sixfold("volume delete imported")?;
         tour.run("backup delete imported --yes")?;
+    }
+    if release >= Release::V0_4 {
+        replicate_logically(&mut tour)?;
     }
     dev.sixfold("dev kill control")?;
     tour.run("control recover --dry-run")?;

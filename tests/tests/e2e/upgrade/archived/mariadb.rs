@@ -17,6 +17,7 @@ use crate::mysql::tools::server;
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "mariadb-encrypted",
+    since: Release::V0_2,
     can_run,
     write,
     left_out: DEV_LEFT_OUT,

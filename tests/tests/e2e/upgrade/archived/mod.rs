@@ -3,6 +3,7 @@
 //! A fixture is an archive in a release's directory. Beside it are the lines of [`outputs`] that the release itself showed
 //! when it opened that archive. `make test` tours only the last release's archives, and expects the lines of all releases there.
 
+mod blue_green;
 mod global;
 mod installation;
 mod interfaces;
@@ -10,6 +11,7 @@ mod mariadb;
 mod postgresql;
 mod rds;
 
+use std::ops::RangeBounds;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -33,6 +35,8 @@ const DEV_LEFT_OUT: &[&str] = &[
 
 struct Fixture {
     name: &'static str,
+    /// The first release that has it.
+    since: Release,
     /// Whether this machine can run it. If not, it says that the test is skipped.
     can_run: fn(Release) -> bool,
     /// Fills a directory with the release's binaries, and ends every process with SIGKILL.
@@ -53,8 +57,17 @@ struct Opening<'a> {
     expected: Option<&'a Lines>,
 }
 
-const FIXTURES: [Fixture; 4] =
-    [postgresql::FIXTURE, mariadb::FIXTURE, global::FIXTURE, installation::FIXTURE];
+const FIXTURES: [Fixture; 5] = [
+    postgresql::FIXTURE,
+    mariadb::FIXTURE,
+    global::FIXTURE,
+    installation::FIXTURE,
+    blue_green::FIXTURE,
+];
+
+fn fixtures_of(release: Release) -> impl Iterator<Item = Fixture> {
+    FIXTURES.into_iter().filter(move |fixture| fixture.since <= release)
+}
 
 impl Fixture {
     fn archive(&self, release: Release) -> String {
@@ -73,7 +86,7 @@ impl Fixture {
         if !(self.can_run)(release) {
             return Ok(());
         }
-        let released = released_lines(release, self.name)?;
+        let released = released_lines(self.since..=release, self.name)?;
         let opening = Opening { build: &Build::current(), release, expected: Some(&released) };
         outputs::compare(&released, &self.open_archive(&opening)?)
     }
@@ -94,10 +107,10 @@ impl Fixture {
     }
 }
 
-/// The lines of a release and of those before it.
-fn released_lines(last: Release, name: &str) -> Result<Lines> {
+/// The lines of all these releases.
+fn released_lines(releases: impl RangeBounds<Release>, name: &str) -> Result<Lines> {
     let mut lines = Lines::new();
-    for release in Release::ALL.into_iter().filter(|release| *release <= last) {
+    for release in Release::ALL.into_iter().filter(|release| releases.contains(release)) {
         lines.extend(outputs::read(&release.file(&format!("{name}.txt")))?);
     }
     Ok(lines)
@@ -105,15 +118,21 @@ fn released_lines(last: Release, name: &str) -> Result<Lines> {
 
 /// Keeps only the name of a field whose value depends on the moment or the machine.
 fn generalize(line: &str) -> String {
+    // Each service has its own documents.
+    const DOCUMENT: &str = "GET /documents 200 | [].value";
+    if line.starts_with(DOCUMENT) {
+        return format!("{DOCUMENT} null\n");
+    }
     let number = line.strip_suffix(" number").filter(|field| {
-        // Lags and ages are null until they are known, and only root has user ids to give.
-        ["lag_", "_ms", ".os_user_id"].iter().any(|part| field.contains(part))
+        // Lags, ages and a new volume's sizes are null until they are known, and only root has user ids to give.
+        let is_new_size = field.contains(" tour ") && field.contains(".members[].");
+        is_new_size || ["lag_", "_ms", ".os_user_id"].iter().any(|part| field.contains(part))
     });
-    // Each service has its own documents, and a new copy's writer may not have reported yet.
-    let object = [("GET /documents", "[].value."), ("cluster ", ".activation.")]
-        .into_iter()
-        .filter(|(source, _)| line.starts_with(source) && !line.starts_with("cluster show"))
-        .find_map(|(_, object)| Some(&line[..line.find(object)? + object.len() - 1]));
+    // A new copy's writer may not have reported yet.
+    let object = line
+        .find(".activation.")
+        .filter(|_| line.starts_with("cluster ") && !line.starts_with("cluster show"))
+        .map(|start| &line[..start + ".activation".len()]);
     number.or(object).map_or_else(|| format!("{line}\n"), |field| format!("{field} null\n"))
 }
 
@@ -142,7 +161,7 @@ pub fn regenerate(release: Release, parts: &str) -> Result<()> {
     if is_wanted("kubernetes") && release >= Release::V0_3 {
         kubernetes::regenerate(release)?;
     }
-    for fixture in FIXTURES.iter().filter(|fixture| is_wanted(fixture.name)) {
+    for fixture in fixtures_of(release).filter(|fixture| is_wanted(fixture.name)) {
         fixture.regenerate(release).context(fixture.name)?;
     }
     if is_wanted("long-commands") {
@@ -171,6 +190,17 @@ fn an_installation_with_clusters_opens_whole() -> Result<()> {
     installation::FIXTURE.check(Release::LAST)
 }
 
+#[test]
+fn a_pooled_cluster_opens_whole_and_finishes_its_blue_green_deployment() -> Result<()> {
+    blue_green::FIXTURE.check(Release::LAST)
+}
+
+/// It has backup format 2, which only 0.3.0 wrote.
+#[test]
+fn postgresql_and_its_backup_from_0_3_open_whole() -> Result<()> {
+    postgresql::FIXTURE.check_data(Release::V0_3)
+}
+
 /// These two have the formats that only 0.2.0 wrote: backup 1, plain and encrypted, and its SQL functions.
 #[test]
 fn both_engines_and_their_backups_from_0_2_open_whole() -> Result<()> {
@@ -183,7 +213,7 @@ fn both_engines_and_their_backups_from_0_2_open_whole() -> Result<()> {
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
     Release::for_each_built(|release| {
-        for fixture in &FIXTURES {
+        for fixture in fixtures_of(release) {
             if fixture.name == installation::FIXTURE.name && !installation::can_write(release) {
                 eprintln!(
                     "skipped: the nodes of 0.2.0's `init` do not start as the user `sixfold`"
@@ -193,7 +223,7 @@ fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
             let scratch = scratch()?;
             let dir = scratch.path().join(MEMBER);
             (fixture.write)(release, &dir).context(fixture.name)?;
-            let released = released_lines(release, fixture.name)?;
+            let released = released_lines(fixture.since..=release, fixture.name)?;
             let opening = Opening { build: &Build::current(), release, expected: Some(&released) };
             (fixture.open)(&opening, &dir).context(fixture.name)?;
         }
@@ -207,13 +237,13 @@ mod full {
     #[test]
     fn import_export_upgrade_rewind_and_drills_keep_their_json() -> Result<()> {
         let seen = interfaces::long_commands(&Build::current(), Release::LAST)?;
-        outputs::compare(&released_lines(Release::LAST, "long-commands")?, &seen)
+        outputs::compare(&released_lines(.., "long-commands")?, &seen)
     }
 
     #[test]
     fn every_archive_of_the_earlier_releases_opens_whole_and_keeps_its_interfaces() -> Result<()> {
         for release in Release::ALL.into_iter().filter(|release| *release < Release::LAST) {
-            FIXTURES.iter().try_for_each(|fixture| fixture.check(release))?;
+            fixtures_of(release).try_for_each(|fixture| fixture.check(release))?;
         }
         Ok(())
     }

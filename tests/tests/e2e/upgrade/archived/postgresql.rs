@@ -17,6 +17,7 @@ use super::{DEV_LEFT_OUT, Fixture, Opening, interfaces, rds, relocate_dev};
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "postgresql-18",
+    since: Release::V0_2,
     can_run: |_| tests::installed::postgresql(18),
     write,
     left_out: DEV_LEFT_OUT,

@@ -60,7 +60,7 @@ impl Api {
     }
 
     /// Runs an action, which is followed by its parameters as `NAME=VALUE`.
-    fn call(&self, request: &str) -> Result<Value> {
+    pub fn call(&self, request: &str) -> Result<Value> {
         let fields =
             request.split(' ').map(|word| word.split_once('=').unwrap_or(("Action", word)));
         let reply = self.post("actions", &fields.collect())?;
