@@ -1,8 +1,14 @@
 //! Pooled endpoints (`router` T400 to T403).
 
+mod fixture;
+mod limits;
+mod logins;
+mod settings;
+
 use anyhow::{Result, ensure};
 use tests::cluster::PATIENCE;
 use tests::cluster::endpoints::Endpoint;
+use tests::cluster::pgbouncer::PgBouncer;
 use tests::cluster::systemd::eventually;
 use tests::workloads::ledger::Ledger;
 use tests::{Cluster, Options};
@@ -143,7 +149,7 @@ fn roles_log_in_with_their_passwords(cluster: &Cluster) -> Result<()> {
         Ok(())
     })?;
     let begun = std::time::Instant::now();
-    earlier.batch_execute("select").ok(); // from PgBouncer 1.24 on it keeps its server connection
+    earlier.batch_execute("select").ok(); // it may still have a server connection
     assert!(begun.elapsed().as_secs() < registry::pooling::WAIT_SECONDS_DEFAULT.into());
     eventually(|| ask(name, "third", "select"))?;
     assert!(ask(name, "second", "select").is_err());
@@ -154,13 +160,45 @@ fn roles_log_in_with_their_passwords(cluster: &Cluster) -> Result<()> {
     })
 }
 
+fn fails_closed_and_keeps_its_limits(release: PgBouncer, arguments: &[&str]) -> Result<()> {
+    let Some(pooler) = fixture::Fixture::start(release, arguments)? else { return Ok(()) };
+    logins::the_private_port_takes_no_clients(&pooler)?;
+    logins::early_queries_cannot_read_verifiers(&pooler)?;
+    logins::unreadable_rules_stop_only_new_logins(&pooler)?;
+    logins::an_unsupported_rule_rejects_and_is_shown(&pooler)?;
+    logins::a_session_keeps_no_right_that_its_role_has_lost(&pooler)?;
+    logins::a_login_trigger_is_not_bypassed(&pooler)?;
+    limits::more_roles_than_connections_are_all_served(&pooler)?;
+    limits::clients_queue_for_their_roles_limit_and_can_cancel(&pooler)?;
+    limits::a_pool_above_its_part_can_cancel(&pooler)?;
+    settings::a_read_only_pool_leaves_a_promoted_replica(&pooler)?;
+    settings::a_key_with_a_passphrase_is_served(&pooler)
+}
+
 mod full {
     use super::*;
 
     #[test]
+    fn pgbouncer_1_18_fails_closed_and_keeps_its_limits() -> Result<()> {
+        fails_closed_and_keeps_its_limits(PgBouncer::V1_18, &[])
+    }
+
+    #[test]
+    fn pgbouncer_1_24_fails_closed_and_keeps_its_limits() -> Result<()> {
+        if !tests::installed::postgresql(18) {
+            return Ok(());
+        }
+        fails_closed_and_keeps_its_limits(PgBouncer::V1_24, &["--pg-version", "18"])
+    }
+
+    #[test]
     fn five_thousand_clients_share_fifty_connections_through_ten_switchovers() -> Result<()> {
+        tests::pgbouncers().into_iter().try_for_each(five_thousand_clients)
+    }
+
+    fn five_thousand_clients(release: PgBouncer) -> Result<()> {
         const CLIENTS: u64 = 5_000;
-        let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+        let cluster = Cluster::up(release.options(&["--replicas", "1"]))?;
         cluster.run("cluster modify main --pooler on --pooler-connections 50")?;
         let pooled = cluster.endpoint("main", "pooled-writer")?;
         pooled.pgbench("-i -s 5")?.finish()?;

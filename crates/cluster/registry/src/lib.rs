@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`text`] (how identities become JSON); one module per resource: `nodes`, `engine_reports`, `groups`, `volumes`,
 //! `engine`, `instances`, `replay`, `failover`, `metadata`, `encryption`, `endpoints`, `status`, `backup`, `backup_history`, `backup_mail`, `rewind`, `seed`, `check` (served by the nodes themselves),
-//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `fitness`, `start_failures`, `activation`, `balance`, `changes`, `pooling`, `blue_green`, `daemons`; [`error`] (what a caller
+//! `clusters`, `hosts`, `host_marks`, `documents`, `domain`, `dns_names`, `health`, `fitness`, `start_failures`, `activation`, `balance`, `changes`, `pooling`, `pool_access`, `blue_green`, `daemons`; [`error`] (what a caller
 //! does next), [`client`].
 
 mod activation;
@@ -58,6 +58,8 @@ pub mod kubernetes;
 pub mod local_names;
 mod metadata;
 mod nodes;
+#[doc(hidden)]
+pub mod pool_access;
 #[doc(hidden)]
 pub mod pooling;
 mod replay;

@@ -1,5 +1,5 @@
-//! Pooled endpoints: a cluster's settings for them, what routers are told and report, and what routers and daemons say to
-//! each other about them.
+//! Pooled endpoints: a cluster's settings for them, and what routers are told and report. What routers and daemons say to
+//! each other is in [`crate::pool_access`].
 //!
 //! A pooled endpoint is a custom endpoint with a mark, so it is placed and named like one.
 
@@ -14,8 +14,6 @@ use crate::{Client, DbCluster, DbEndpoint, EndpointTarget, Error, Polled, Route,
 
 pub const WRITER_ENDPOINT: &str = "pooled-writer";
 pub const READER_ENDPOINT: &str = "pooled-reader";
-/// Where a daemon takes a [`Question`].
-pub const PATH: &str = "/pooler";
 /// The rest of a server's connections is left for direct clients.
 pub const PERCENT_DEFAULT: u8 = 90;
 pub const WAIT_SECONDS_DEFAULT: u32 = 120;
@@ -31,8 +29,11 @@ pub struct Pooler {
     /// Refuses clients without TLS, even if the servers take them.
     pub requires_tls: bool,
     pub idle_client_seconds: Option<u32>,
-    /// How long a transaction may wait for a server connection.
+    /// How long a transaction may wait for a server connection. Zero means no limit.
     pub wait_seconds: Option<u32>,
+    /// The reader endpoint never leads to the writer, not even while there is no replica.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicas_only: bool,
 }
 
 impl Pooler {
@@ -120,58 +121,19 @@ pub struct RouterReport {
     /// By the listener's address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<(SocketAddr, Usage)>,
+    /// Of the pools that have any, by the listener's address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool_warnings: Vec<(SocketAddr, Warnings)>,
 }
 
-/// What a pool knows of one daemon. The daemon answers as soon as it knows better, or after a few seconds.
+/// Why a pool refuses clients that the server might admit. Each text names a cause and what to do about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Question {
-    /// Random; identifies the pool.
-    pub pool: u64,
-    pub is_stopping: bool,
-    /// The pool has no connection to the stopping server, and will make none.
-    pub has_left: bool,
-    /// The number of the [`Access`] that the pool has from this daemon.
-    pub access: u64,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Answer {
-    /// The server will end its sessions once the pools have left it.
-    pub is_stopping: bool,
-    /// With its number, unless the pool has it.
-    pub access: Option<(u64, Access)>,
-}
-
-/// What a pool needs to admit the clients that the server would. It has no `Debug`, as it holds secrets.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Access {
-    /// Each role that may log in, and its password's verifier. That is empty if it has none, or it has expired.
-    pub roles: Vec<(String, String)>,
-    pub rules: Vec<HostRule>,
-    pub requires_tls: bool,
-    /// The server's certificate and key, as PEM.
-    pub certificate: Option<(String, String)>,
-    /// `max_connections` without the reserved ones.
-    pub connections: u32,
-    /// Changes with what a session gets only at its start: the server's version, its right to connect, and the settings of its role and database.
-    pub session_stamp: String,
-}
-
-/// A row of `pg_hba_file_rules` for TCP.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HostRule {
-    pub kind: String,
-    pub databases: Vec<String>,
-    /// With each `+group` replaced by its members.
-    pub users: Vec<String>,
-    pub address: String,
-    pub netmask: Option<String>,
-    pub method: String,
-    pub has_options: bool,
+pub struct Warnings {
+    /// Why no client can log in. Existing sessions go on.
+    pub logins_blocked: Option<String>,
+    /// The first few rules, roles and settings that PgBouncer cannot represent.
+    pub unsupported: Vec<String>,
 }
 
 impl Client {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use axum::Json;
 use axum::routing::get;
-use registry::pooling::{AssignedRoute, RouterReport};
+use registry::pooling::{AssignedRoute, RouterReport, Usage, Warnings};
 use registry::{Client, EndpointTarget, Endpoints, Route, RouterActivity};
 use telemetry::{Metrics, Rule};
 use tokio::net::TcpListener;
@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::measures::{Measures, PoolMeasures};
-use crate::pool::{Neighbours, Pool, Site, Status};
+use crate::pool::{Budgets, Pool, Site, Status};
 use crate::probe::{Contact, TIMEOUTS};
 use crate::routes::learn;
 use crate::{Door, END_WITHIN, Known, OVER_LIMIT_MAX, RouterConfig, RouterOptions, Wish};
@@ -97,7 +97,7 @@ struct Listeners {
     urgent: SyncSender<()>,
     open: Vec<Listener>,
     failed: BTreeMap<SocketAddr, String>,
-    neighbours: Neighbours,
+    budgets: Budgets,
     pool_measures: PoolMeasures,
     /// Random; see [`RouterReport::process`].
     process: u64,
@@ -146,11 +146,8 @@ impl Listeners {
         let route = &assigned.route;
         let session = self.session.clone().context("the router is stopping")?;
         let handle = &self.workers[self.open.len() % self.workers.len()];
-        let address = match route.address.ip() {
-            _ if assigned.pool.is_none() => route.address,
-            ip if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, 0).into(),
-            ip => (ip, 0).into(),
-        };
+        let address =
+            if assigned.pool.is_some() { (Ipv4Addr::LOCALHOST, 0).into() } else { route.address };
         let socket = handle.block_on(TcpListener::bind(address));
         let socket = socket.with_context(|| format!("cannot listen on {}", route.address))?;
         let wish = Arc::new(match route.target {
@@ -176,13 +173,14 @@ impl Listeners {
             options.forward_client_address = false;
             options.handoff &= !route.address.ip().is_unspecified();
         }
-        let door = Door {
+        let mut door = Door {
             hall: crate::hall(&known, &self.config, &options, self.measures.clone()),
             wish,
             workers: self.workers.clone(),
             accepted: Arc::clone(&accepted),
             session,
             arrivals: Some(Arc::clone(&arrivals)),
+            gate: None,
         };
         let site = Site {
             id: route.id,
@@ -191,9 +189,13 @@ impl Listeners {
             wish: Arc::clone(&door.wish),
             known: Arc::downgrade(&known),
             seats: Arc::clone(&door.hall.seats),
-            neighbours: Arc::clone(&self.neighbours),
         };
-        let pool = assigned.pool.as_ref().map(|wanted| Pool::start(site, wanted)).transpose()?;
+        let pool = assigned
+            .pool
+            .as_ref()
+            .map(|wanted| Pool::start(site, wanted, &mut self.budgets))
+            .transpose()?;
+        door.gate = pool.as_ref().map(|pool| Arc::clone(&pool.gate));
         handle.spawn(Arc::clone(&self.contact).guard(Arc::clone(&door.hall)));
         let (task, heard) = (handle.spawn(door.keep(socket)), Endpoints::default());
         let mut listener = Listener {
@@ -222,25 +224,36 @@ impl Listeners {
             self.open.iter().filter(is_active).map(|it| it.route.cluster.clone()).collect();
         let mut listeners: Vec<_> =
             self.failed.iter().map(|(address, why)| (*address, Some(why.clone()))).collect();
-        let mut pools = Vec::new();
+        let (mut pools, mut pool_warnings, mut measured) = (Vec::new(), Vec::new(), Vec::new());
         for Listener { route, pool, .. } in &self.open {
-            match pool.as_ref().map(Pool::status) {
-                None => listeners.push((route.address, None)),
-                Some(Status::Open(usage)) => {
+            let Some(pool) = pool else {
+                listeners.push((route.address, None));
+                continue;
+            };
+            let warnings = pool.warnings();
+            if warnings != Warnings::default() {
+                pool_warnings.push((route.address, warnings.clone()));
+            }
+            match pool.status() {
+                Status::Open(usage) => {
                     listeners.push((route.address, None));
-                    pools.push((route, usage));
+                    pools.push((route.address, usage));
+                    measured.push((route, usage, warnings));
                 }
-                Some(Status::Failed(why)) => listeners.push((route.address, Some(why))),
-                Some(Status::Starting) => {}
+                Status::Failed(why) => {
+                    listeners.push((route.address, Some(why)));
+                    measured.push((route, Usage::default(), warnings));
+                }
+                Status::Starting => {}
             }
         }
-        self.pool_measures.show(&pools);
+        self.pool_measures.show(&measured);
         self.list_open();
-        let pools = pools.into_iter().map(|(route, usage)| (route.address, usage)).collect();
         RouterReport {
             activity: RouterActivity { active, listeners },
             process: self.process,
             pools,
+            pool_warnings,
         }
     }
 }
@@ -313,7 +326,7 @@ pub fn run_assigned(
         urgent,
         open: Vec::new(),
         failed: BTreeMap::new(),
-        neighbours: Neighbours::default(),
+        budgets: Budgets::default(),
         pool_measures: PoolMeasures::new(&metrics),
         process: registry::token(),
         addresses,

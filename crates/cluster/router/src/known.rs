@@ -32,6 +32,8 @@ struct Told {
     servers: Endpoints,
     /// The writer of a global database, which takes the place of this region's.
     global_writer: Option<ServerAt>,
+    /// The addresses of that writer and of its daemon.
+    global_daemon: Option<(String, String)>,
     /// The addresses of servers that are to get no new session.
     avoided: Vec<String>,
 }
@@ -46,6 +48,17 @@ impl Known {
         self.publish(|told| told.global_writer = writer);
     }
 
+    pub(crate) fn tell_global_daemon(&self, server: &str, daemon: &str) {
+        env::lock(&self.told).global_daemon = Some((server.to_owned(), daemon.to_owned()));
+    }
+
+    /// The addresses of the global writer and of its daemon, if both are known.
+    pub(crate) fn global_daemon(&self) -> Option<(String, String)> {
+        let told = env::lock(&self.told);
+        let writer = told.global_writer.as_ref()?;
+        told.global_daemon.clone().filter(|(server, _)| *server == writer.address)
+    }
+
     pub(crate) fn avoid(&self, addresses: Vec<String>) {
         if self.told.lock().unwrap_or_else(PoisonError::into_inner).avoided != addresses {
             self.publish(|told| told.avoided = addresses);
@@ -56,15 +69,15 @@ impl Known {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut told);
         let mut servers = told.servers.clone();
-        for server in servers.writer.iter_mut().chain(&mut servers.replicas) {
-            server.ready &= !told.avoided.contains(&server.address);
-        }
         if let Some(global) = &told.global_writer {
             // Another region's instance may have the name of one here, which a custom endpoint would then lead to.
             let is_here = servers.writer.as_ref().is_some_and(|own| own.address == global.address);
             let name =
                 if is_here { global.name.clone() } else { format!("{REMOTE}{}", global.name) };
             servers.writer = Some(ServerAt { name, ..global.clone() });
+        }
+        for server in servers.writer.iter_mut().chain(&mut servers.replicas) {
+            server.ready &= !told.avoided.contains(&server.address);
         }
         let ready = servers.writer.clone().filter(|writer| writer.ready);
         // The region has left its global database. Sessions on that writer end now, not when another is ready (T15).
@@ -177,6 +190,15 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_global_writer_is_avoided_like_any_other() {
+        let (name, address) = ("w".to_owned(), "east:1".to_owned());
+        let known = Known::default();
+        known.avoid(vec![address.clone()]);
+        known.tell_global_writer(Some(ServerAt { name, address, ready: true, lag_ms: None }));
+        assert!(known.servers().borrow().writer.as_ref().is_some_and(|writer| !writer.ready));
+    }
 
     #[test]
     fn sessions_on_another_regions_writer_end_when_the_region_leaves_even_without_a_new_writer() {

@@ -122,8 +122,15 @@ impl Router {
             addresses.push(listener.local_addr().context("a bound socket has an address")?);
             let (hall, wish) = (Arc::clone(&hall), Arc::new(wish.clone()));
             let (workers, accepted) = (handles.clone(), Arc::clone(&accepted));
-            let door =
-                Door { hall, wish, workers, accepted, session: session.clone(), arrivals: None };
+            let door = Door {
+                hall,
+                wish,
+                workers,
+                accepted,
+                session: session.clone(),
+                arrivals: None,
+                gate: None,
+            };
             handle.spawn(door.keep(listener));
         }
         let (known, first_worker) = (Some(known), handles[0].clone());
@@ -223,6 +230,8 @@ struct Door {
     session: mpsc::Sender<()>,
     /// Of an assigned endpoint.
     arrivals: Option<Arc<assigned::Arrivals>>,
+    /// Of a pooled endpoint, whose PgBouncer is this listener's only client.
+    gate: Option<Arc<pool::Gate>>,
 }
 
 impl Door {
@@ -252,9 +261,14 @@ impl Door {
             self.arrivals.iter().for_each(|arrivals| arrivals.note());
             let (hall, wish, session) =
                 (Arc::clone(&self.hall), Arc::clone(&self.wish), self.session.clone());
+            let gate = self.gate.clone();
             worker.spawn(async move {
                 match TcpStream::from_std(client) {
-                    Ok(client) => serve(hall, wish, client, from).await,
+                    Ok(client) => match gate {
+                        // Boxed, so that other sessions do not pay for its memory (rule T8).
+                        Some(gate) => Box::pin(gate.serve(hall, wish, client, from)).await,
+                        None => serve(hall, wish, client, from).await,
+                    },
                     Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                 }
                 drop((session, room));

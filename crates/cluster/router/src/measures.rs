@@ -3,7 +3,7 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use registry::pooling::{READER_ENDPOINT, Usage, WRITER_ENDPOINT};
+use registry::pooling::{READER_ENDPOINT, Usage, WRITER_ENDPOINT, Warnings};
 use registry::{EndpointTarget, Route};
 use telemetry::Metrics;
 
@@ -82,7 +82,7 @@ impl Drop for Connected {
 }
 
 type ByEndpoint = Family<[(&'static str, String); 2], Gauge>;
-type Reading = fn(&Usage) -> u32;
+type Reading = fn(&Usage, &Warnings) -> u32;
 
 /// The connections of each pooled endpoint.
 pub(crate) struct PoolMeasures(Vec<(ByEndpoint, Reading)>);
@@ -95,25 +95,35 @@ impl PoolMeasures {
             (family, value)
         };
         PoolMeasures(vec![
-            gauge("router_pool_clients", "Clients of a pooled endpoint", |usage| usage.clients),
+            gauge("router_pool_clients", "Clients of a pooled endpoint", |usage, _| usage.clients),
             gauge(
                 "router_pool_waiting_clients",
                 "Those of them that wait for a server connection",
-                |usage| usage.waiting,
+                |usage, _| usage.waiting,
             ),
-            gauge("router_pool_servers", "Server connections of a pooled endpoint", |usage| {
+            gauge("router_pool_servers", "Server connections of a pooled endpoint", |usage, _| {
                 usage.servers
             }),
-            gauge("router_pool_servers_limit", "The most that it may have", |usage| {
+            gauge("router_pool_servers_limit", "The most that it may have", |usage, _| {
                 usage.servers_max
             }),
+            gauge(
+                "router_pool_logins_blocked",
+                "1 while a pooled endpoint admits no new client",
+                |_, warnings| warnings.logins_blocked.is_some().into(),
+            ),
+            gauge(
+                "router_pool_unsupported",
+                "Rules, roles and settings that a pooled endpoint cannot follow",
+                |_, warnings| u32::try_from(warnings.unsupported.len()).unwrap_or(u32::MAX),
+            ),
         ])
     }
 
-    pub fn show(&self, pools: &[(&Route, Usage)]) {
+    pub fn show(&self, pools: &[(&Route, Usage, Warnings)]) {
         for (family, value) in &self.0 {
             family.clear();
-            for (route, usage) in pools {
+            for (route, usage, warnings) in pools {
                 let endpoint = if route.target == EndpointTarget::Writer {
                     WRITER_ENDPOINT
                 } else {
@@ -121,7 +131,7 @@ impl PoolMeasures {
                 };
                 let labels =
                     [("db_cluster", route.cluster.clone()), ("endpoint", endpoint.to_owned())];
-                family.get_or_create(&labels).set(value(usage).into());
+                family.get_or_create(&labels).set(value(usage, warnings).into());
             }
         }
     }

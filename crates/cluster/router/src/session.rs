@@ -74,11 +74,22 @@ pub(crate) struct Link {
 }
 
 /// Serves a client to its end.
-pub(crate) async fn serve(
+pub(crate) fn serve(
+    hall: Arc<Hall>,
+    wish: Arc<Wish>,
+    client: TcpStream,
+    from: SocketAddr,
+) -> impl Future<Output = ()> {
+    serve_observed(hall, wish, client, from, |_| {})
+}
+
+/// The same, calling `placed` whenever a PostgreSQL server has answered for the client.
+pub(crate) async fn serve_observed(
     hall: Arc<Hall>,
     wish: Arc<Wish>,
     mut client: TcpStream,
     from: SocketAddr,
+    placed: impl Fn(&Seat),
 ) {
     let _counted = hall.measures.connected();
     // Without these a client only waits a little longer, or its death is noticed later.
@@ -87,7 +98,7 @@ pub(crate) async fn serve(
         return crate::mysql::serve(&hall, &wish, client).await;
     }
     let mut room = None;
-    let ended = match hall.attend(&wish, &mut client, from, &mut room).await {
+    let ended = match hall.attend(&wish, &mut client, from, &mut room, placed).await {
         Ok(None) => None,
         Ok(Some(link)) => hall.hand_over(client, link, from.ip()).await,
         Err(refusal) => Some((client, refusal)),
@@ -120,6 +131,7 @@ impl Hall {
         client: &mut TcpStream,
         from: SocketAddr,
         room: &mut Option<SemaphorePermit<'a>>,
+        placed: impl Fn(&Seat),
     ) -> Result<Option<Link>, Refusal> {
         let mut asked = Asked::default();
         let mut before: Option<Link> = None;
@@ -147,6 +159,7 @@ impl Hall {
             };
             // Boxed, so that an idle session does not keep the memory of its start.
             let (mut link, answer) = Box::pin(self.place(wish, before.take(), request)).await?;
+            placed(&link.seat);
             let Answer::Bytes(answer) = answer else { return Ok(Some(link)) };
             if is_unread {
                 read_exact(client, &mut vec![0; bytes.len()]).await.map_err(|_| Refusal::Gone)?;

@@ -92,7 +92,7 @@ pub fn run_with(config: &ComputeConfig, options: &ComputeOptions) -> anyhow::Res
         &config.http,
         &metrics,
         routes,
-        &[insight::CPU_RULE, replica_failure::RULE, crate::pools::RULE],
+        &[insight::CPU_RULE, replica_failure::RULE, crate::pools::RULE, crate::pools::CONFIRM_RULE],
     )?;
     for (name, _) in config.settings.iter().filter(|(name, _)| settings::is_only_on_aws(name)) {
         tracing::warn!(name, "this parameter exists only on AWS, and has no effect");

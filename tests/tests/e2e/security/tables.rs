@@ -55,6 +55,7 @@ pub const ROUTES: &[(&[&str], &str, &[&str])] = &[
     (DAEMON, "GET /insight", NOBODY),
     (DAEMON, "GET /logs", NOBODY),
     (DAEMON, "POST /pooler", &[ROUTER]),
+    (DAEMON, "POST /pooler/access", &[ROUTER]),
     (DAEMON, "POST /freeze", NOBODY),
     // The daemon that is asked serves `main`.
     (DAEMON, "POST /replica-failure", &[WRONG_VOLUME]),

@@ -6,11 +6,12 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use pgwire::frames::{Frames, body, columns, field, kind, message};
 use pgwire::startup::start;
 
-use super::files::{CONSOLE_USER, Fixed};
+use super::files::Fixed;
+use super::names::{CONSOLE_DATABASE, CONSOLE_USER};
 
 /// PgBouncer has one thread, and a storm of TLS handshakes comes first.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
@@ -38,10 +39,11 @@ impl Console {
         socket.set_read_timeout(Some(ANSWERS_WITHIN))?;
         let mut console =
             Console { socket, frames: Frames::default(), password: fixed.console_password.clone() };
-        console.exchange(&start(&[("user", CONSOLE_USER), ("database", "pgbouncer")]))?;
+        console.exchange(&start(&[("user", CONSOLE_USER), ("database", CONSOLE_DATABASE)]))?;
         Ok(console)
     }
 
+    /// A notice counts as an error: it is how PgBouncer says that a setting was not applied.
     pub fn run(&mut self, command: &str) -> anyhow::Result<Vec<Row>> {
         self.exchange(&message(b'Q', &[command.as_bytes(), b"\0"]))
             .with_context(|| format!("PgBouncer's {command}"))
@@ -51,6 +53,7 @@ impl Console {
         self.socket.write_all(request)?;
         let (mut names, mut rows, mut buffer) = (Vec::new(), Vec::new(), [0; 4096]);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let mut complaint: Option<String> = None;
         loop {
             let Some(reply) = self
                 .frames
@@ -58,13 +61,17 @@ impl Console {
                 .map_err(|_| anyhow!("a message is too long"))?
             else {
                 let count = self.socket.read(&mut buffer)?;
-                ensure!(count > 0, "the connection was closed");
+                ensure!(
+                    count > 0,
+                    "{}",
+                    complaint.as_deref().unwrap_or("the connection was closed")
+                );
                 self.frames.push(&buffer[..count]);
                 continue;
             };
             match kind(reply) {
-                b'Z' => return Ok(rows),
-                b'E' => bail!("{}", text(field(reply, b'M'))),
+                b'Z' => return complaint.map_or(Ok(rows), |text| Err(anyhow!(text))),
+                b'E' | b'N' => complaint = Some(text(field(reply, b'M'))),
                 b'R' if body(reply) == [0, 0, 0, 3] => {
                     self.socket.write_all(&message(b'p', &[self.password.as_bytes(), b"\0"]))?;
                 }

@@ -1,14 +1,34 @@
-//! A pooled endpoint: a stock PgBouncer on the endpoint's address, whose server connections go through a listener of the
-//! router's own (rules T400 to T403).
+//! A pooled endpoint: a stock PgBouncer on the endpoint's address, whose only server is a listener of the router's own (rules T400
+//! to T403).
 //!
-//! Reading order: [`files`] (its configuration; pure), [`console`] (its commands), [`stuck`], [`process`], [`daemons`] (what the
-//! servers say), [`supervisor`].
+//! ```text
+//! client ──► PgBouncer ──► gate ──► lookup    answers `auth_query` from what a daemon has just read
+//!                           └─────► budget ──► an ordinary session of the router ──► PostgreSQL
+//! ```
+//!
+//! Reading order: [`names`]; who may log in: [`accounts`], [`rules`], [`tls`], [`lookup`]; server connections: [`budget`], [`gate`],
+//! [`stuck`]; PgBouncer: [`files`], [`console`], [`process`], [`reload`], [`revocation`]; the servers: [`daemons`], [`source`];
+//! and what drives them: [`logins`], [`supervisor`] and its [`handle`].
 
+mod accounts;
+mod budget;
 mod console;
 mod daemons;
 mod files;
+mod gate;
+mod handle;
+mod logins;
+mod lookup;
+mod names;
 mod process;
+mod reload;
+mod revocation;
+mod rules;
+mod source;
 mod stuck;
 mod supervisor;
+mod tls;
 
-pub(crate) use supervisor::{Neighbours, Pool, Site, Status};
+pub(crate) use gate::Gate;
+pub(crate) use handle::{Budgets, Pool};
+pub(crate) use supervisor::{Site, Status};

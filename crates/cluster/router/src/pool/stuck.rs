@@ -7,41 +7,54 @@ use std::collections::BTreeMap;
 
 use registry::pooling::Usage;
 
+use super::budget::Demand;
+use super::names::PoolName;
+
 /// A crash ends one login.
 const FAILURES_MIN: u32 = 4;
 /// Other pools' clients go on waiting while the timeout is lowered.
 const MARGIN_SECONDS: u32 = 2;
 
 /// One pool, at one moment.
+#[derive(Default)]
 pub(super) struct Look {
-    /// Its database and its role.
-    pub name: [String; 2],
+    pub name: PoolName,
     pub usage: Usage,
+    /// The server connections that are being opened, and those that have a client.
     pub logins: u32,
+    pub busy: u32,
+    pub waiting_cancels: u32,
+}
+
+impl Look {
+    pub fn demand(&self) -> Demand {
+        let connected = self.usage.servers - self.logins;
+        Demand { connected, busy: self.busy, waiting_clients: self.usage.waiting }
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Stuck {
     /// How often each pool that has had no connection since was seen between two logins.
-    failures: BTreeMap<[String; 2], u32>,
+    failures: BTreeMap<PoolName, u32>,
     /// The longest wait in the other pools.
     others_ms: u32,
 }
 
 impl Stuck {
-    pub fn observe(&mut self, pools: Vec<Look>) {
+    pub fn observe(&mut self, pools: &[Look]) {
         let before = std::mem::take(self).failures;
-        for Look { name, usage, logins } in pools {
-            let has_no_server = usage.waiting > 0 && usage.servers == logins;
+        for Look { name, usage, logins, .. } in pools {
+            let has_no_server = usage.waiting > 0 && usage.servers == *logins;
             let count = if has_no_server {
-                before.get(&name).unwrap_or(&0) + u32::from(logins == 0)
+                before.get(name).unwrap_or(&0) + u32::from(*logins == 0)
             } else {
                 0
             };
             if count < FAILURES_MIN {
                 self.others_ms = self.others_ms.max(usage.wait_ms);
             }
-            self.failures.extend((count > 0).then_some((name, count)));
+            self.failures.extend((count > 0).then(|| (name.clone(), count)));
         }
     }
 
@@ -61,14 +74,15 @@ mod tests {
     #[test]
     fn only_repeated_failures_lower_the_timeout_and_not_below_other_waits() {
         let look = |role: &str, servers, logins, wait_ms| Look {
-            name: [String::new(), role.to_owned()],
+            name: PoolName { role: role.to_owned(), ..PoolName::default() },
             usage: Usage { waiting: 1, servers, wait_ms, ..Usage::default() },
             logins,
+            ..Look::default()
         };
         let mut stuck = Stuck::default();
         let mut after = |times, (servers, logins)| {
             (0..times).for_each(|_| {
-                stuck.observe(vec![look("a", servers, logins, 60_000), look("busy", 3, 0, 7_500)])
+                stuck.observe(&[look("a", servers, logins, 60_000), look("busy", 3, 0, 7_500)])
             });
             stuck.timeout_seconds()
         };

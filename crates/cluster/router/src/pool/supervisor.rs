@@ -1,30 +1,40 @@
-//! The thread that keeps one endpoint's PgBouncer running, configured and off the servers that are going away.
+//! The thread that keeps one endpoint's PgBouncer running, up to date, within its budget and off the servers that are going away.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use env::lock;
-use registry::pooling::{self, Access, Pooler, Usage};
-use registry::{Endpoints, ServerAt};
+use registry::Endpoints;
+use registry::pooling::{self, Usage, Warnings};
+use tokio::sync::watch;
 
+use super::budget::{Advice, Share};
 use super::daemons::Daemons;
-use super::process::{PgBouncer, Pools};
+use super::files::{self, Tuning};
+use super::gate::Gate;
+use super::logins::{Inputs, Logins};
+use super::lookup::Directory;
+use super::names::{LOOKUP_USER, is_representable};
+use super::process::PgBouncer;
+use super::source::{Source, usable};
+use super::stuck::{Look, Stuck};
 use crate::known::Known;
-use crate::routes::{Wish, choose};
+use crate::routes::Wish;
 use crate::seats::Seats;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LOOK_WHILE_STARVED_EVERY: Duration = Duration::from_millis(50);
 const LOOK_WHILE_LEAVING_EVERY: Duration = Duration::from_millis(5);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// Every transaction needs a new connection meanwhile, so one long transaction must not keep that up.
 const RECYCLE_FOR: Duration = Duration::from_secs(6);
-
-/// How many pools each endpoint of this router has in use on its cluster's writer. The readers' may have fallen back to it.
-pub(crate) type Neighbours = Arc<Mutex<BTreeMap<(u64, SocketAddr), u32>>>;
+/// How long a pool waits for an idle connection to be closed before busy pools must give theirs up.
+const STARVED_FOR: Duration = Duration::from_millis(350);
+/// How long the transactions of a pool for replicas only may delay their server's promotion.
+const PROMOTION_WAITS_FOR: Duration = Duration::from_millis(200);
 
 /// Where a pool is.
 pub(crate) struct Site {
@@ -36,7 +46,6 @@ pub(crate) struct Site {
     pub wish: Arc<Wish>,
     pub known: Weak<Known>,
     pub seats: Arc<Seats>,
-    pub neighbours: Neighbours,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -49,208 +58,248 @@ pub(crate) enum Status {
 }
 
 #[derive(Default)]
-struct Shared {
+pub(super) struct Shared {
     /// `None` ends the thread.
-    wanted: Option<pooling::Pool>,
-    status: Status,
+    pub wanted: Option<pooling::Pool>,
+    pub status: Status,
+    pub warnings: Warnings,
     /// No client could log in, so none could wake a paused cluster.
-    lacks_access: bool,
+    pub lacks_access: bool,
 }
 
-/// PgBouncer has ended when this is dropped.
-pub(crate) struct Pool {
-    shared: Arc<Mutex<Shared>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Pool {
-    pub fn start(site: Site, wanted: &pooling::Pool) -> anyhow::Result<Pool> {
-        let shared =
-            Arc::new(Mutex::new(Shared { wanted: Some(wanted.clone()), ..Shared::default() }));
-        let own = Arc::clone(&shared);
-        let thread = std::thread::Builder::new()
-            .name("pool".to_owned())
-            .spawn(move || Supervisor::new(site).run(&own));
-        Ok(Pool { shared, thread: Some(thread.context("cannot start a thread")?) })
-    }
-
-    pub fn update(&self, wanted: &pooling::Pool) {
-        lock(&self.shared).wanted = Some(wanted.clone());
-        self.thread.iter().for_each(|thread| thread.thread().unpark());
-    }
-
-    pub fn status(&self) -> Status {
-        lock(&self.shared).status.clone()
-    }
-
-    pub fn lacks_access(&self) -> bool {
-        lock(&self.shared).lacks_access
-    }
-}
-
-impl Drop for Pool {
-    fn drop(&mut self) {
-        lock(&self.shared).wanted = None;
-        if let Some(thread) = self.thread.take() {
-            thread.thread().unpark();
-            thread.join().ok(); // a panic ends the process
-        }
-    }
-}
-
-struct Supervisor {
+pub(super) struct Supervisor {
     site: Site,
+    gate: Arc<Gate>,
+    directory: watch::Sender<Directory>,
     daemons: Daemons,
-    bouncer: Option<PgBouncer>,
+    source: Source,
+    running: Option<(PgBouncer, Logins)>,
+    stuck: Stuck,
     start_at: Instant,
-    /// The latest that a daemon has told, with its number.
-    access: (u64, Arc<Access>),
-    /// What PgBouncer has read.
-    loaded: (Pooler, u64, String),
     /// Since when it has had connections that it should not have.
     recycling_since: Option<Instant>,
+    /// Until the next step, unless something wakes the thread.
+    pause: Duration,
 }
 
 impl Supervisor {
-    fn new(site: Site) -> Supervisor {
-        let (daemons, (access, loaded)) =
-            (Daemons::new(Arc::clone(&site.seats)), Default::default());
+    pub fn new(site: Site, gate: Arc<Gate>, directory: watch::Sender<Directory>) -> Supervisor {
         Supervisor {
+            daemons: Daemons::new(Arc::clone(&site.seats)),
             site,
-            daemons,
-            bouncer: None,
+            gate,
+            directory,
+            source: Source::default(),
+            running: None,
+            stuck: Stuck::default(),
             start_at: Instant::now(),
-            access,
-            loaded,
             recycling_since: None,
+            pause: LOOK_EVERY,
         }
     }
 
-    fn run(mut self, shared: &Mutex<Shared>) {
+    pub fn run(mut self, shared: &Mutex<Shared>) {
         loop {
             let Some(wanted) = lock(shared).wanted.clone() else { break };
-            let Some(servers) = self.hear(&wanted) else { break };
-            let outcome = (Instant::now() >= self.start_at).then(|| self.step(&wanted, &servers));
-            let mut shared = lock(shared);
-            shared.lacks_access = self.access.0 == 0;
-            match outcome {
-                Some(Ok(status)) => shared.status = status,
-                Some(Err(error)) => {
-                    let error = format!("{error:#}");
-                    if !matches!(&shared.status, Status::Failed(last) if *last == error) {
-                        tracing::warn!(address = %self.site.listen, error, "the pooler has failed; starting it again");
-                    }
-                    let has_run = !matches!(shared.status, Status::Failed(_));
-                    self.start_at =
-                        Instant::now() + if has_run { Duration::ZERO } else { RESTART_AFTER };
-                    shared.status = Status::Failed(error);
-                }
-                None => {}
+            let Some(servers) = self.follow_servers(&wanted) else { break };
+            self.pause = LOOK_EVERY;
+            if Instant::now() >= self.start_at {
+                let outcome = self.step(&wanted, &servers);
+                self.report(outcome, &mut lock(shared));
             }
-            drop(shared);
-            let is_leaving =
-                self.recycling_since.is_some_and(|since| since.elapsed() < RECYCLE_FOR);
-            std::thread::park_timeout(if is_leaving {
-                LOOK_WHILE_LEAVING_EVERY
-            } else {
-                LOOK_EVERY
-            });
+            if self.running.is_none() {
+                self.directory.send_modify(|directory| directory.current_at = None);
+                lock(&self.gate.unidentified).clear();
+            }
+            std::thread::park_timeout(self.pause);
         }
-        lock(&self.site.neighbours).remove(&(self.site.id, self.site.listen));
+        lock(&self.gate.budget).remove_share(self.site.listen);
+    }
+
+    fn report(&mut self, outcome: anyhow::Result<Status>, shared: &mut Shared) {
+        let running = self.running.as_ref();
+        let mut warnings =
+            running.map(|(_, logins)| logins.warnings(&self.source)).unwrap_or_default();
+        shared.lacks_access = self.source.reading.is_none();
+        shared.status = outcome.unwrap_or_else(|error| {
+            if matches!(shared.status, Status::Failed(_)) {
+                self.start_at = Instant::now() + RESTART_AFTER;
+            }
+            Status::Failed(warnings.logins_blocked.insert(format!("{error:#}")).clone())
+        });
+        let address = self.site.listen;
+        match &warnings.logins_blocked {
+            same if *same == shared.warnings.logins_blocked => {}
+            Some(error) => {
+                tracing::warn!(%address, error, "the pooler admits no new clients; retrying")
+            }
+            None => tracing::info!(%address, "the pooler admits new clients again"),
+        }
+        for warning in
+            warnings.unsupported.iter().filter(|new| !shared.warnings.unsupported.contains(new))
+        {
+            tracing::warn!(%address, warning, "the pooler differs from the server");
+        }
+        shared.warnings = warnings;
     }
 
     /// Takes the daemons' news. Returns the servers as the pool's listener sees them, unless that is closed.
-    fn hear(&mut self, wanted: &pooling::Pool) -> Option<Arc<Endpoints>> {
+    fn follow_servers(&mut self, wanted: &pooling::Pool) -> Option<Arc<Endpoints>> {
         let known = self.site.known.upgrade()?;
-        self.daemons.follow(&wanted.daemons);
+        let replicas_only = wanted.settings.replicas_only && *self.site.wish != Wish::Writer;
+        self.gate.replicas_only.store(replicas_only, SeqCst);
         self.daemons.avoid_stopping(|servers| known.avoid(servers));
         let servers = Arc::clone(&known.servers().borrow());
-        // A replica's may be some seconds old, so it counts only in a secondary region, or for lack of any.
-        let has_writer = servers
-            .writer
-            .as_ref()
-            .is_some_and(|writer| wanted.daemons.contains_key(&writer.address));
-        let replicas = servers.replicas.iter().filter(|_| !has_writer || self.access.0 == 0);
-        let mut sources = servers.writer.iter().chain(replicas).filter(|server| server.ready);
-        if let Some(access) = sources.find_map(|server| self.daemons.access(&server.address)) {
-            self.access = access;
+        let daemons = known.global_daemon().into_iter().chain(wanted.daemons.clone());
+        self.daemons.follow(&daemons.collect(), replicas_only);
+        if replicas_only {
+            self.leave_writer(&servers);
         }
+        let last_login = *lock(&self.gate.last_login);
+        self.source.update(&self.daemons, &servers, &self.site.wish, last_login);
         Some(servers)
     }
 
-    fn step(&mut self, wanted: &pooling::Pool, servers: &Endpoints) -> anyhow::Result<Status> {
-        let (settings, (number, access)) = (&wanted.settings, self.access.clone());
-        let usable = usable(servers, &self.site.wish);
-        // It would tell every client that it may not log in.
-        if number == 0 {
-            return Ok(if usable.is_empty() {
-                Status::Open(Usage::default())
-            } else {
-                Status::Starting
-            });
-        }
-        let limit = (settings.limit(access.connections) / wanted.sharers.max(1)).max(1);
-        let current = (settings.clone(), number, access.session_stamp.clone());
-        let mut bouncer = match self.bouncer.take() {
-            Some(bouncer) => bouncer,
-            None => {
-                let bouncer = PgBouncer::start(
-                    (self.site.listen, self.site.servers),
-                    (settings, &access),
-                    limit,
-                )?;
-                tracing::info!(address = %self.site.listen, pid = bouncer.pid(), "pooler started");
-                self.loaded = current.clone();
-                bouncer
-            }
+    /// Ends the connections to a server that is the writer or is about to be. A daemon that has said so waits for that.
+    fn leave_writer(&self, servers: &Endpoints) {
+        let is_late =
+            self.recycling_since.is_some_and(|since| since.elapsed() > PROMOTION_WAITS_FOR);
+        let must_leave = |server: &str| {
+            servers.writer.as_ref().is_some_and(|writer| writer.ready && writer.address == server)
+                || (is_late && self.daemons.is_writer(server))
         };
-        let pools = bouncer.pools()?;
-        bouncer.dismiss_stuck_clients()?;
-        bouncer.resize((limit / self.sharing_pools(pools, &usable, servers).max(1)).max(1))?;
+        lock(&self.gate.budget).end_if(self.site.listen, |connection| {
+            connection.server.as_deref().is_some_and(must_leave)
+        });
+    }
 
-        let is_misplaced = self
-            .site
-            .seats
-            .occupied()
-            .iter()
-            .any(|server| usable.iter().all(|it| it.address != **server));
-        let has_surplus = pools.usage.servers > limit.max(pools.in_use);
-        self.recycling_since = (is_misplaced || has_surplus)
-            .then(|| self.recycling_since.unwrap_or_else(Instant::now));
-        let is_recycling = self.recycling_since.is_some_and(|since| since.elapsed() < RECYCLE_FOR);
-        bouncer.recycle(is_recycling)?;
-        let may_reload = !is_recycling && (!usable.is_empty() || pools.usage.servers == 0);
-        if self.loaded != current
-            && may_reload
-            && bouncer.reload((settings, &access), self.loaded.2 != current.2)?
-        {
-            self.loaded = current;
+    fn step(&mut self, wanted: &pooling::Pool, servers: &Endpoints) -> anyhow::Result<Status> {
+        // Without the certificate, PgBouncer would tell clients that there is no TLS.
+        let Some(reading) = self.source.reading.clone() else {
+            return match &self.source.failure {
+                Some(failure) => Err(anyhow::anyhow!("{failure}")),
+                None if self.source.has_server() => Ok(Status::Starting),
+                None => Ok(Status::Open(Usage::default())),
+            };
+        };
+        let inputs = Inputs::new(&wanted.settings, &reading, &self.source);
+        let (mut bouncer, mut logins) = match self.running.take() {
+            Some(running) => running,
+            None => Logins::start(
+                self.site.listen,
+                self.site.servers,
+                &self.gate.lookup_query,
+                &inputs,
+            )?,
+        };
+        let (mut pools, revoked) = logins.update(&mut bouncer, &inputs, &self.directory)?;
+        self.stuck.observe(&pools);
+        pools.retain(|pool| pool.name.role != LOOKUP_USER);
+        self.end_connections(&pools, &revoked);
+        logins.publish(&inputs, &self.source, &self.directory);
+
+        let usable = usable(servers, &self.gate.wish(&self.site.wish));
+        let occupied = self.site.seats.occupied();
+        let is_usable = |address: &str| usable.iter().any(|server| server.address == address);
+        let is_in_use =
+            |address: &str| is_usable(address) || occupied.iter().any(|used| **used == *address);
+        let limit =
+            (wanted.settings.limit(reading.access.connections) / wanted.sharers.max(1)).max(1);
+        let share = Share {
+            limit,
+            sharers: wanted.sharers,
+            accounts: logins.accounts(),
+            // Connections that wait for a server may all end up on the next writer.
+            is_on_writer: (usable.is_empty() && !self.gate.replicas_only.load(SeqCst))
+                || *self.site.wish == Wish::Writer
+                || servers.writer.as_ref().is_some_and(|writer| is_in_use(&writer.address)),
+            demands: pools.iter().map(|pool| (pool.name.clone(), pool.demand())).collect(),
+        };
+        lock(&self.gate.budget).set_share(self.site.listen, share, Instant::now());
+        self.identify_connections(&mut bouncer, &revoked)?;
+
+        let advice = lock(&self.gate.budget).advice(self.site.listen);
+        let is_leaving =
+            self.is_leaving(advice.has_surplus || !occupied.iter().all(|used| is_usable(used)));
+        let tuning = self.tuning(advice, &pools, is_leaving, files::wait_seconds(&wanted.settings));
+        let is_settled = !is_leaving && (!usable.is_empty() || advice.granted == 0);
+        // Logins that wait for the budget are under way too, and only go on when other connections close.
+        let quiet = Tuning { recycles: advice.waiting > 0, ..tuning };
+        let is_kept_quiet = logins.reconnect_if_due(&mut bouncer, is_settled, quiet)?;
+        if !is_kept_quiet {
+            bouncer.tune(tuning)?;
         }
-        self.bouncer = Some(bouncer);
-        Ok(Status::Open(Usage { servers_max: limit, ..pools.usage }))
+        if is_kept_quiet || tuning.recycles {
+            lock(&self.gate.budget).forget_refusals(Instant::now());
+        }
+        if is_kept_quiet || is_leaving {
+            self.pause = LOOK_WHILE_LEAVING_EVERY;
+        } else if tuning.closes_idle {
+            self.pause = LOOK_WHILE_STARVED_EVERY;
+        }
+        self.running = Some((bouncer, logins));
+        let usage = pools.iter().fold(Usage::default(), |sum, pool| sum.plus(pool.usage));
+        Ok(Status::Open(Usage { servers: advice.granted, servers_max: limit, ..usage }))
     }
 
-    /// How many pools share this PgBouncer's limit (rule T403).
-    fn sharing_pools(&self, pools: Pools, usable: &[&ServerAt], servers: &Endpoints) -> u32 {
-        let is_on_writer = usable.first().copied() == servers.writer.as_ref();
-        let mut neighbours = lock(&self.site.neighbours);
-        neighbours
-            .insert((self.site.id, self.site.listen), if is_on_writer { pools.in_use } else { 0 });
-        let others = neighbours
-            .iter()
-            .filter(|((id, at), _)| *id == self.site.id && *at != self.site.listen);
-        pools.in_use.max(1) + others.filter(|_| is_on_writer).map(|(_, count)| count).sum::<u32>()
+    /// Ends the connections of `revoked` roles, and those that keep a cancel request waiting: PgBouncer opens one connection at a
+    /// time for each pool.
+    fn end_connections(&self, pools: &[Look], revoked: &BTreeSet<String>) {
+        let cancelling: Vec<_> =
+            pools.iter().filter(|pool| pool.waiting_cancels > 0).map(|pool| &pool.name).collect();
+        lock(&self.gate.budget).end_if(self.site.listen, |connection| {
+            revoked.contains(&connection.pool.role)
+                || (connection.granted_at.is_none() && cancelling.contains(&&connection.pool))
+        });
     }
-}
 
-/// The servers that new connections go to.
-fn usable<'a>(servers: &'a Endpoints, wish: &Wish) -> Vec<&'a ServerAt> {
-    let first = choose(servers, wish, |_| Some(()));
-    if first == servers.writer.as_ref() {
-        return Vec::from_iter(first);
+    /// Tells each new connection its pool, and closes those that are not PgBouncer's or must not reach a server.
+    fn identify_connections(
+        &self,
+        bouncer: &mut PgBouncer,
+        revoked: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        let mut unidentified = std::mem::take(&mut *lock(&self.gate.unidentified));
+        if unidentified.is_empty() {
+            return Ok(());
+        }
+        for (from, pool) in bouncer.new_connections()? {
+            let may_pass = pool.role == LOOKUP_USER
+                || (is_representable(&pool.role) && !revoked.contains(&pool.role));
+            if let Some(connection) = unidentified.remove(&from).filter(|_| may_pass) {
+                connection.send(pool).ok(); // it may have been closed
+            }
+        }
+        Ok(())
     }
-    let fits = |server: &&ServerAt| {
-        choose(servers, wish, |address| (address == server.address).then_some(())).is_some()
-    };
-    servers.replicas.iter().filter(fits).collect()
+
+    fn is_leaving(&mut self, has_wrong_connections: bool) -> bool {
+        let since = self.recycling_since.unwrap_or_else(Instant::now);
+        self.recycling_since = has_wrong_connections.then_some(since);
+        has_wrong_connections && since.elapsed() < RECYCLE_FOR
+    }
+
+    fn tuning(
+        &self,
+        advice: Advice,
+        pools: &[Look],
+        is_leaving: bool,
+        wait_seconds: Option<u32>,
+    ) -> Tuning {
+        // Behind long transactions, it goes on trying for one second in four.
+        let is_trying =
+            |waited: &Duration| *waited < RECYCLE_FOR || waited.as_secs().is_multiple_of(4);
+        let waited = advice.starved_since.map(|since| since.elapsed()).filter(is_trying);
+        // PgBouncer passes a cancel request on only while its pool has fewer connections than twice the size.
+        let cancelling = pools.iter().filter(|pool| pool.waiting_cancels > 0);
+        Tuning {
+            pool_size: cancelling
+                .map(|pool| pool.usage.servers / 2 + 1)
+                .fold(advice.pool_size, u32::max),
+            recycles: is_leaving || waited.is_some_and(|waited| waited > STARVED_FOR),
+            closes_idle: waited.is_some(),
+            // The clients of a pool whose logins keep failing would wait until another client has logged in.
+            wait_seconds: wait_seconds.into_iter().chain(self.stuck.timeout_seconds()).min(),
+        }
+    }
 }

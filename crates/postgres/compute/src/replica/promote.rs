@@ -144,6 +144,7 @@ pub(super) fn go_on(
         beat.wait_ms = 0;
     });
     beating.hurry();
+    crate::pools::announce_promotion();
     let replayed = replay(host, &mut standby, volume, &mut opening);
     let Standby { mut server, cache, .. } = standby;
     if replayed.is_err() {
@@ -331,6 +332,7 @@ fn take_over(
     board.begin_writing(start.end.0, attachment.timeline.0);
     Skeleton::resume(&host.config.dir).reach(start.next.0, start.next.1)?;
     let threads = Threads::start(host, writing, start.tail, board, &attachment)?;
+    crate::pools::wait_for_read_only_pools();
     // Saved after it: a daemon that comes next goes on only with a server that writes.
     let promoted = server.promote().and_then(|()| attachment.save(&host.config.dir));
     match promoted {

@@ -355,7 +355,7 @@ impl Watch<'_> {
         started?;
         let _kept = ready()?;
         let mut tried = 0;
-        crate::pools::admit();
+        crate::pools::admit(registry::InstanceRole::Replica);
         pulse.set(|beat| beat.state = "ready".to_owned());
         tracing::info!(port = host.config.port, pid = server.pid(), "ready for queries");
         directories::sweep_later(&host.config.dir)?;

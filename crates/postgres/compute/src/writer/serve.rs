@@ -188,7 +188,7 @@ impl Serving {
         if let Err(error) = ask(move || recorder.record(), &is_late) {
             tracing::debug!(error = format!("{error:#}"), "the parameters will be recorded later");
         }
-        crate::pools::admit();
+        crate::pools::admit(registry::InstanceRole::Writer);
         patiently("declare the writer ready", &give_up, || {
             host.control.writer_ready(attachment.volume, &ready)
         })?;

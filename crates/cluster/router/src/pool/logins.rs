@@ -1,0 +1,173 @@
+//! Keeps one PgBouncer admitting the clients that the server would, and none while that is in doubt.
+//!
+//! When the server's roles or rules change, the order is: hold the lookups, note who is connected, reload PgBouncer, end the
+//! connections of revoked roles, and let the lookups go on.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use registry::pool_access::Access;
+use registry::pooling::{Pooler, Warnings};
+use tokio::sync::watch;
+
+use super::accounts::Accounts;
+use super::daemons::Reading;
+use super::files::{self, Configuration, Tuning, Version};
+use super::lookup::Directory;
+use super::process::{PgBouncer, Program};
+use super::reload::Loaded;
+use super::revocation::Revocations;
+use super::source::Source;
+use super::stuck::Look;
+
+/// Every heartbeat of the router carries them.
+const WARNINGS_MAX: usize = 10;
+
+/// All that decides who may log in.
+#[derive(Clone)]
+pub(super) struct Inputs {
+    pooler: Pooler,
+    reading: Reading,
+    local: Option<(u64, Arc<Access>)>,
+}
+
+impl Inputs {
+    pub fn new(pooler: &Pooler, reading: &Reading, source: &Source) -> Inputs {
+        Inputs { pooler: pooler.clone(), reading: reading.clone(), local: source.local.clone() }
+    }
+
+    fn version(&self) -> (&Pooler, u64, Option<u64>) {
+        (&self.pooler, self.reading.number, self.local.as_ref().map(|(number, _)| *number))
+    }
+}
+
+/// [`Inputs`] in the forms that PgBouncer and the lookups need.
+struct Policy {
+    inputs: Inputs,
+    accounts: Arc<Accounts>,
+    configuration: Result<Configuration, String>,
+    unsupported: Vec<String>,
+}
+
+impl Policy {
+    fn new(version: Version, inputs: &Inputs) -> Policy {
+        let access = &inputs.reading.access;
+        let local = inputs.local.as_ref().map_or(access, |(_, local)| local);
+        let mut unsupported = Vec::new();
+        let configuration =
+            Configuration::new(version, &inputs.pooler, access, local, &mut unsupported);
+        let configuration = configuration.map_err(|error| format!("{error:#}"));
+        let accounts = Arc::new(Accounts::new(access, &mut unsupported));
+        unsupported.dedup();
+        Policy { inputs: inputs.clone(), accounts, configuration, unsupported }
+    }
+
+    /// The configuration, or why the server's is not known.
+    fn wanted(&self) -> Result<&Configuration, &String> {
+        self.inputs.reading.access.problem.as_ref().map_or(self.configuration.as_ref(), Err)
+    }
+}
+
+pub(super) struct Logins {
+    policy: Policy,
+    loaded: Loaded,
+    revocations: Revocations,
+}
+
+impl Logins {
+    /// Starts a PgBouncer that listens on `listen` and connects to `servers`.
+    pub fn start(
+        listen: SocketAddr,
+        servers: SocketAddr,
+        lookup_query: &str,
+        inputs: &Inputs,
+    ) -> anyhow::Result<(PgBouncer, Logins)> {
+        let program = Program::find()?;
+        let policy = Policy::new(program.version, inputs);
+        let configuration = policy.configuration.clone().map_err(anyhow::Error::msg)?;
+        let bouncer = PgBouncer::start(&program, listen, servers, lookup_query, &configuration)?;
+        tracing::info!(address = %listen, pid = bouncer.pid(), "pooler started");
+        let loaded = Loaded::at_start(&configuration, &inputs.reading.access.session_stamp);
+        Ok((bouncer, Logins { policy, loaded, revocations: Revocations::default() }))
+    }
+
+    pub fn accounts(&self) -> Arc<Accounts> {
+        Arc::clone(&self.policy.accounts)
+    }
+
+    /// Returns the pools, and the roles whose server connections the caller must end before it calls [`Logins::publish`].
+    pub fn update(
+        &mut self,
+        bouncer: &mut PgBouncer,
+        inputs: &Inputs,
+        directory: &watch::Sender<Directory>,
+    ) -> anyhow::Result<(Vec<Look>, BTreeSet<String>)> {
+        let before = self.accounts();
+        if inputs.version() != self.policy.inputs.version() {
+            directory.send_modify(|directory| directory.current_at = None);
+            self.policy = Policy::new(bouncer.version(), inputs);
+        }
+        let pools = bouncer.pools()?;
+        self.revocations.observe(&pools, &before);
+        if let Ok(wanted) = self.policy.wanted() {
+            self.loaded.reload(bouncer, wanted);
+        }
+        let mut revoked = self.revocations.reused(&self.policy.accounts);
+        if !revoked.is_empty() {
+            bouncer.disconnect_clients(&revoked)?;
+            self.revocations.observe(&bouncer.pools()?, &before);
+        }
+        let roles = pools.iter().map(|pool| &pool.name.role);
+        revoked.extend(
+            roles.filter(|role| before.is_revoked_by(&self.policy.accounts, role)).cloned(),
+        );
+        Ok((pools, revoked))
+    }
+
+    pub fn publish(&self, inputs: &Inputs, source: &Source, directory: &watch::Sender<Directory>) {
+        let is_loaded = self.policy.wanted().is_ok_and(|wanted| self.loaded.admits_as(wanted));
+        directory.send_replace(Directory {
+            accounts: self.accounts(),
+            current_at: is_loaded.then_some(inputs.reading.at),
+            barred: self.revocations.barred(&self.policy.accounts),
+            reused: self.revocations.reused(&self.policy.accounts),
+            tls_changed_at: self.loaded.tls_restricted_at,
+            is_blocked: self.blocker(source).is_some(),
+            wait: Duration::from_secs(files::login_seconds(&inputs.pooler).into()),
+        });
+    }
+
+    /// Returns true if PgBouncer is being kept quiet for a later try, with a tuning that the caller must leave alone.
+    pub fn reconnect_if_due(
+        &mut self,
+        bouncer: &mut PgBouncer,
+        is_settled: bool,
+        tuning: Tuning,
+    ) -> anyhow::Result<bool> {
+        let stamp = &self.policy.inputs.reading.access.session_stamp;
+        if !self.loaded.wants_quiet(stamp, is_settled) {
+            return Ok(false);
+        }
+        let is_done = self.loaded.reconnect(bouncer, stamp, tuning)?;
+        if is_done {
+            self.revocations.note_reconnect();
+        }
+        Ok(!is_done)
+    }
+
+    pub fn warnings(&self, source: &Source) -> Warnings {
+        let reused = self.revocations.reused(&self.policy.accounts).into_iter().map(|role| {
+            format!("role {role:?} is rejected while clients of an earlier role with that name are connected; close them, or install PgBouncer 1.24")
+        });
+        let lasting = source.warning.iter().chain(&self.policy.unsupported).cloned();
+        let unsupported = reused.chain(lasting).take(WARNINGS_MAX).collect();
+        Warnings { logins_blocked: self.blocker(source).cloned(), unsupported }
+    }
+
+    fn blocker<'a>(&'a self, source: &'a Source) -> Option<&'a String> {
+        let not_loaded = self.loaded.failure.as_ref().map(|(why, _)| why);
+        source.failure.as_ref().or(self.policy.wanted().err()).or(not_loaded)
+    }
+}

@@ -1,0 +1,72 @@
+//! The pooler serves the server's certificate, and keeps a read-only endpoint off the writer. `access` compares the other TLS parameters.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use registry::annotations::POOLER;
+use registry::pooling::Pooler;
+use registry::{Client, ClusterChange};
+use tests::cluster::systemd::eventually;
+
+use super::fixture::Fixture;
+
+pub fn a_key_with_a_passphrase_is_served(pooler: &Fixture) -> Result<()> {
+    if !tests::installed::program("openssl") {
+        return Ok(());
+    }
+    let pgdata = std::path::PathBuf::from(pooler.direct.sql("show data_directory")?);
+    let mut earlier = pooler.session("postgres", "postgres")?;
+    let script = "openssl req -x509 -newkey rsa:2048 -passout pass:phrase -subj /CN=own -keyout own.key -out own.crt \
+        && chown --reference=. own.key own.crt";
+    let made = Command::new("sh").args(["-c", script]).current_dir(&pgdata).output()?;
+    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    for setting in [
+        "ssl_passphrase_command = 'echo phrase'",
+        "ssl_passphrase_command_supports_reload = on",
+        "ssl_cert_file = 'own.crt'",
+        "ssl_key_file = 'own.key'",
+    ] {
+        pooler.direct.sql(&format!("alter system set {setting}"))?;
+    }
+    pooler.direct.sql("select pg_reload_conf()")?;
+    eventually(|| {
+        let mut psql = pooler.pooled.program("psql");
+        psql.env("PGSSLMODE", "verify-ca").env("PGSSLROOTCERT", pgdata.join("own.crt"));
+        let output = psql.args(["-Xwc", "select"]).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    })?;
+    Ok(earlier.batch_execute("select")?)
+}
+
+pub fn a_read_only_pool_leaves_a_promoted_replica(pooler: &Fixture) -> Result<()> {
+    let cluster = &pooler.cluster;
+    let read_only = POOLER.edit(Some(Pooler { replicas_only: true, ..Pooler::default() }));
+    Client::new(&cluster.control_address()?)
+        .change_cluster("main", vec![ClusterChange::Annotate([read_only].into())])?;
+    cluster.run("cluster add-instance main")?;
+    let readers = cluster.endpoint("main", "pooled-reader")?;
+    let check = "do $$ begin assert pg_is_in_recovery(); end $$";
+    eventually(|| readers.sql(check))?;
+    let mut session = readers.connect()?;
+    session.batch_execute("begin")?;
+    std::thread::scope(|scope| {
+        let failover = scope.spawn(|| cluster.run("failover main"));
+        let error = loop {
+            let is_over = failover.is_finished();
+            if let Err(error) = session.batch_execute(check) {
+                break error;
+            }
+            ensure!(!is_over, "no replica was promoted");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        };
+        assert_ne!(
+            error.code(),
+            Some(&postgres::error::SqlState::ASSERT_FAILURE),
+            "it has reached the writer"
+        );
+        failover.join().expect("no panic")
+    })?;
+    assert_eq!(eventually(|| readers.sql("select pg_is_in_recovery()"))?, "t");
+    Ok(())
+}
