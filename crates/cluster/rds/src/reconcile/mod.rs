@@ -7,6 +7,7 @@ mod backups;
 mod copies;
 mod differences;
 mod observer;
+mod proxies;
 mod snapshots;
 mod stalls;
 
@@ -21,7 +22,7 @@ use admin::records::snapshots::Status;
 use admin::records::{self, events};
 
 use self::observer::Observer;
-use crate::model::{groups, proxies};
+use crate::model::groups;
 use crate::{Api, Result, errors, state};
 
 const IDLE_TURN: Duration = Duration::from_secs(2);
