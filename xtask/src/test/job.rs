@@ -38,6 +38,8 @@ pub(super) struct Test {
     pub name: String,
     pub verdict: Verdict,
     pub time: Duration,
+    /// With that of the processes that it has started.
+    pub cpu_time: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,10 +92,14 @@ impl Running {
     pub(super) fn poll(&mut self) -> Result<Option<Outcome>> {
         let cpu_before = children_cpu_time()?;
         let status = self.child.try_wait()?;
+        let cpu_at_exit = children_cpu_time()?.saturating_sub(cpu_before);
         let stdout = String::from_utf8_lossy(&fs::read(&self.stdout)?).into_owned();
         for (name, verdict) in stdout.lines().filter_map(verdict).skip(self.tests.len()) {
             let name = format!("{}::{name}", self.binary);
-            self.tests.push(Test { name, verdict, time: self.test_began.elapsed() });
+            let so_far =
+                if status.is_some() { cpu_at_exit } else { tree_cpu_time(self.child.id()) };
+            let cpu_time = so_far.saturating_sub(self.tests.iter().map(|test| test.cpu_time).sum());
+            self.tests.push(Test { name, verdict, time: self.test_began.elapsed(), cpu_time });
             self.test_began = Instant::now();
         }
         let Some(status) = status else {
@@ -110,7 +116,7 @@ impl Running {
             failure,
             tests: std::mem::take(&mut self.tests),
             time: self.began.elapsed(),
-            cpu_time: children_cpu_time()?.saturating_sub(cpu_before),
+            cpu_time: cpu_at_exit,
             stdout,
             stderr: String::from_utf8_lossy(&fs::read(&self.stderr)?).into_owned(),
         }))
@@ -127,12 +133,20 @@ fn verdict(line: &str) -> Option<(&str, Verdict)> {
     }
 }
 
-/// CPU time of the children that this process has waited for: `cutime` and `cstime` of proc(5).
+/// The CPU time of a process, and that of the children that it has waited for. See proc(5).
+fn cpu_times(pid: &str) -> Option<[Duration; 2]> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let mut ticks = stat.rsplit_once(") ")?.1.split(' ').skip(11).flat_map(str::parse::<u64>);
+    let mut user_and_system = || Some(Duration::from_millis((ticks.next()? + ticks.next()?) * 10));
+    Some([user_and_system()?, user_and_system()?])
+}
+
 fn children_cpu_time() -> Result<Duration> {
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    let (_, fields) = stat.rsplit_once(") ").context("/proc/self/stat")?;
-    let ticks = fields.split(' ').skip(13).take(2).map(str::parse::<u64>);
-    Ok(Duration::from_millis(ticks.sum::<Result<u64, _>>()? * 10))
+    Ok(cpu_times("self").context("cannot read /proc/self/stat")?[1])
+}
+
+fn tree_cpu_time(root: u32) -> Duration {
+    tree(root).iter().filter_map(|pid| cpu_times(pid)).flatten().sum()
 }
 
 /// Names the test and the last commands that it started, since libtest has not printed its output yet.

@@ -42,10 +42,18 @@ pub(super) fn summary(outcomes: &[Outcome], time: Duration, times_file: &Path) -
         let (time, cpu) = (job.time.as_secs_f64(), job.cpu_time.as_secs_f64());
         writeln!(table, "{time:7.1} {cpu:7.1}  {}", job.name)?;
     }
-    table += "\nseconds  test\n";
-    println!("\nSlowest tests (all times are in {}):", times_file.display());
+    table += "\nseconds     CPU  test\n";
+    println!(
+        "\nSlowest tests, in seconds elapsed and of CPU (all times are in {}):",
+        times_file.display()
+    );
     for (place, test) in tests.iter().enumerate() {
-        let line = format!("{:7.1}  {}", test.time.as_secs_f64(), test.name);
+        let line = format!(
+            "{:7.1} {:7.1}  {}",
+            test.time.as_secs_f64(),
+            test.cpu_time.as_secs_f64(),
+            test.name
+        );
         writeln!(table, "{line}")?;
         if place < SLOWEST_SHOWN {
             println!("{line}");
