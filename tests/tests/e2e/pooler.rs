@@ -160,35 +160,53 @@ fn roles_log_in_with_their_passwords(cluster: &Cluster) -> Result<()> {
     })
 }
 
-fn fails_closed_and_keeps_its_limits(release: PgBouncer, arguments: &[&str]) -> Result<()> {
-    let Some(pooler) = fixture::Fixture::start(release, arguments)? else { return Ok(()) };
+fn fails_closed_and_keeps_its_limits(release: PgBouncer) -> Result<()> {
+    let Some(pooler) = fixture::Fixture::start(release)? else { return Ok(()) };
     logins::the_private_port_takes_no_clients(&pooler)?;
     logins::early_queries_cannot_read_verifiers(&pooler)?;
     logins::unreadable_rules_stop_only_new_logins(&pooler)?;
     logins::an_unsupported_rule_rejects_and_is_shown(&pooler)?;
     logins::a_session_keeps_no_right_that_its_role_has_lost(&pooler)?;
+    logins::the_first_client_after_an_unlock_is_served(&pooler)?;
     logins::a_login_trigger_is_not_bypassed(&pooler)?;
     limits::more_roles_than_connections_are_all_served(&pooler)?;
     limits::clients_queue_for_their_roles_limit_and_can_cancel(&pooler)?;
     limits::a_pool_above_its_part_can_cancel(&pooler)?;
+    limits::a_cancel_at_the_limit_harms_no_later_statement(&pooler)?;
     settings::a_read_only_pool_leaves_a_promoted_replica(&pooler)?;
     settings::a_key_with_a_passphrase_is_served(&pooler)
+}
+
+#[test]
+fn pgbouncer_1_18_fails_closed_and_keeps_its_limits() -> Result<()> {
+    fails_closed_and_keeps_its_limits(PgBouncer::V1_18)
+}
+
+#[test]
+fn pgbouncer_1_24_fails_closed_and_keeps_its_limits() -> Result<()> {
+    if !tests::installed::postgresql(18) {
+        return Ok(());
+    }
+    let _programs = tests::cluster::minors::of_major(18)?;
+    fails_closed_and_keeps_its_limits(PgBouncer::V1_24)
 }
 
 mod full {
     use super::*;
 
-    #[test]
-    fn pgbouncer_1_18_fails_closed_and_keeps_its_limits() -> Result<()> {
-        fails_closed_and_keeps_its_limits(PgBouncer::V1_18, &[])
+    fn with_each_pgbouncer(test: fn(&fixture::Fixture) -> Result<()>) -> Result<()> {
+        let run = |release| fixture::Fixture::start(release)?.iter().try_for_each(test);
+        tests::pgbouncers().into_iter().try_for_each(run)
     }
 
     #[test]
-    fn pgbouncer_1_24_fails_closed_and_keeps_its_limits() -> Result<()> {
-        if !tests::installed::postgresql(18) {
-            return Ok(());
-        }
-        fails_closed_and_keeps_its_limits(PgBouncer::V1_24, &["--pg-version", "18"])
+    fn many_cancels_disconnect_nobody_while_roles_take_turns() -> Result<()> {
+        with_each_pgbouncer(limits::many_cancels_disconnect_nobody)
+    }
+
+    #[test]
+    fn clients_wait_for_a_server_for_longer_than_direct_ones() -> Result<()> {
+        with_each_pgbouncer(settings::clients_of_a_read_only_pool_wait_for_a_server)
     }
 
     #[test]

@@ -124,6 +124,8 @@ pub const POOLED: Annotation<bool> = plain("sixfold.pooled");
 pub const POOL_USAGE: Annotation<Usage> = json("sixfold.pool_usage");
 /// Only in a status: why its pools refuse clients, if they do.
 pub const POOL_WARNINGS: Annotation<Warnings> = json("sixfold.pool_warnings");
+/// Only in a status: a router has a pool for it that is not confined to the replicas.
+pub const POOL_MAY_REACH_WRITER: Annotation<bool> = json("sixfold.pool_may_reach_writer");
 
 // Only in an agent's copy of an instance.
 

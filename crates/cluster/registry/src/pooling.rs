@@ -82,6 +82,9 @@ pub struct Pool {
     pub sharers: u32,
     /// The HTTP address of each server's daemon, by the server's address.
     pub daemons: BTreeMap<String, String>,
+    /// The replicas pass writes on to the writer, whose rules then count too.
+    #[serde(default)]
+    pub forwards_writes: bool,
 }
 
 /// A pool's connections.
@@ -124,6 +127,9 @@ pub struct RouterReport {
     /// Of the pools that have any, by the listener's address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pool_warnings: Vec<(SocketAddr, Warnings)>,
+    /// The listeners whose pools have put [`Pooler::replicas_only`] in force.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas_only: Vec<SocketAddr>,
 }
 
 /// Why a pool refuses clients that the server might admit. Each text names a cause and what to do about it.

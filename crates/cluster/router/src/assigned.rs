@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::measures::{Measures, PoolMeasures};
-use crate::pool::{Budgets, Pool, Site, Status};
+use crate::pool::{Budgets, HOLD_FOR, Pool, Site, Status};
 use crate::probe::{Contact, TIMEOUTS};
 use crate::routes::learn;
 use crate::{Door, END_WITHIN, Known, OVER_LIMIT_MAX, RouterConfig, RouterOptions, Wish};
@@ -159,22 +159,26 @@ impl Listeners {
         });
         let (known, capacity) =
             (Arc::<Known>::default(), self.options.clients_max() + OVER_LIMIT_MAX);
-        if self.options.global && route.target == EndpointTarget::Writer {
+        let is_writer = route.target == EndpointTarget::Writer;
+        let primary = Arc::<Known>::default();
+        if self.options.global && (is_writer || assigned.pool.is_some()) {
             let control = Client::new(&self.config.control);
-            crate::global::follow(control, route.cluster.clone(), Arc::downgrade(&known))?;
+            let told = Arc::downgrade(if is_writer { &known } else { &primary });
+            crate::global::follow(control, route.cluster.clone(), told)?;
         }
         let accepted = Arc::new(Semaphore::new(capacity));
         let (any, is_paused) = (false.into(), route.is_paused.into());
         let arrivals = Arc::new(Arrivals { any, is_paused, urgent: self.urgent.clone() });
-        let mut options = self.options.clone();
+        let (mut config, mut options) = (self.config.clone(), self.options.clone());
         options.protocol = crate::Protocol::of_engine(&route.engine);
         if assigned.pool.is_some() {
             // The servers' rules are to see this host, and PgBouncer has applied them to the client.
             options.forward_client_address = false;
             options.handoff &= !route.address.ip().is_unspecified();
+            config.hold_for = HOLD_FOR;
         }
         let mut door = Door {
-            hall: crate::hall(&known, &self.config, &options, self.measures.clone()),
+            hall: crate::hall(&known, &config, &options, self.measures.clone()),
             wish,
             workers: self.workers.clone(),
             accepted: Arc::clone(&accepted),
@@ -188,6 +192,7 @@ impl Listeners {
             servers: socket.local_addr()?,
             wish: Arc::clone(&door.wish),
             known: Arc::downgrade(&known),
+            primary,
             seats: Arc::clone(&door.hall.seats),
         };
         let pool = assigned
@@ -247,6 +252,7 @@ impl Listeners {
                 Status::Starting => {}
             }
         }
+        let is_confined = |one: &&Listener| one.pool.as_ref().is_some_and(Pool::is_confined);
         self.pool_measures.show(&measured);
         self.list_open();
         RouterReport {
@@ -254,6 +260,12 @@ impl Listeners {
             process: self.process,
             pools,
             pool_warnings,
+            replicas_only: self
+                .open
+                .iter()
+                .filter(is_confined)
+                .map(|one| one.route.address)
+                .collect(),
         }
     }
 }

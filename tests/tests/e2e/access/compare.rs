@@ -69,7 +69,8 @@ impl Trial<'_> {
     fn exception(&self, way: &Way, round: &Round) -> Option<&'static str> {
         match way.kind {
             Kind::Direct => None,
-            Kind::Pooled => exceptions::of_pooling(way, round, self.login),
+            Kind::Pooled => exceptions::of_pooling(way.leads_to_replica, round, self.login),
+            Kind::PooledWrite => exceptions::of_pooled_write(round, self.login, self.at_replica),
             Kind::ForwardedWrite => exceptions::of_forwarding(self.at_writer, self.at_replica),
         }
     }
@@ -81,7 +82,8 @@ impl Trial<'_> {
             Outcome::Admitted { on_replica, seen_address, .. } => {
                 if !self.expected(*on_replica).is_admitted() {
                     Verdict::Different("wrongly admits")
-                } else if way.kind != Kind::Pooled && *seen_address != self.login.source.to_string()
+                } else if !matches!(way.kind, Kind::Pooled | Kind::PooledWrite)
+                    && *seen_address != self.login.source.to_string()
                 {
                     Verdict::Different("hides the address of")
                 } else if *on_replica == way.leads_to_replica {
@@ -164,7 +166,8 @@ impl Comparison<'_> {
                 Verdict::Admitted => counts.admitted += 1,
                 Verdict::Refused => counts.refused += 1,
                 Verdict::Excepted(reason) => *counts.excepted.entry(reason).or_default() += 1,
-                Verdict::Retry(_) if may_retry => {
+                Verdict::Retry(fault) if may_retry => {
+                    eprintln!("retrying: {} {fault} {:?}: {outcome:?}", way.name, trial.login.user);
                     counts.retries += 1;
                     self.trials.push(trial);
                 }

@@ -4,10 +4,9 @@ use super::catalog::Hash;
 use super::client::{CONSOLE, Challenge, Login, NAME_BYTES_MAX, Outcome, truncated};
 use super::plan::Round;
 use super::rules::SCRAM;
-use super::site::Way;
 
 /// See `docs/use/pooling.md`.
-pub fn of_pooling(way: &Way, round: &Round, login: &Login) -> Option<&'static str> {
+pub fn of_pooling(on_replica: bool, round: &Round, login: &Login) -> Option<&'static str> {
     if login.user == CONSOLE
         || login.user.contains(char::is_control)
         || login.database.len() > NAME_BYTES_MAX
@@ -16,7 +15,7 @@ pub fn of_pooling(way: &Way, round: &Round, login: &Login) -> Option<&'static st
     }
     let role = round.catalog.role(truncated(&login.user))?;
     let hash = role.hash.filter(|_| !role.is_expired);
-    let rules = round.rules_of(way.leads_to_replica);
+    let rules = round.rules_of(on_replica);
     let [Some(client), Some(router)] =
         [login, &round.as_router(login)].map(|login| rules.method(&round.catalog, login))
     else {
@@ -31,6 +30,20 @@ pub fn of_pooling(way: &Way, round: &Round, login: &Login) -> Option<&'static st
         ("md5" | SCRAM, Some(Hash::Scram)) => (client == "trust").then_some("no SCRAM key"),
         _ => Some("the router is not admitted"),
     }
+}
+
+/// The pooler checks the client with both servers' rules, and the replica then forwards the router's login.
+pub fn of_pooled_write(round: &Round, login: &Login, at_replica: &Outcome) -> Option<&'static str> {
+    if !at_replica.is_admitted() {
+        return Some("the replica's own rules");
+    }
+    let hash = round.catalog.role(truncated(&login.user)).and_then(|role| role.hash);
+    let methods = [false, true].map(|on_replica| {
+        round.rules_of(on_replica).method(&round.catalog, &round.as_router(login))
+    });
+    let has_key = hash == Some(Hash::Scram) && methods[1] != Some("trust");
+    let lacks_key = (methods[0] != Some("trust") && !has_key).then_some("no SCRAM key");
+    of_pooling(true, round, login).or_else(|| of_pooling(false, round, login)).or(lacks_key)
 }
 
 /// See `docs/use/write-forwarding.md`.

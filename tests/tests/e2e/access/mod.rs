@@ -156,6 +156,11 @@ mod full {
     }
 
     #[test]
+    fn pooled_write_forwarding_shows_no_difference() -> Result<()> {
+        run_with(PgBouncer::V1_18, Site::pooled_forwarding, 50..60)
+    }
+
+    #[test]
     fn green_shows_no_difference() -> Result<()> {
         run_with(PgBouncer::V1_18, Site::green, 30..40)
     }

@@ -25,6 +25,8 @@ pub enum Kind {
     Pooled,
     /// The client logs in at a replica, and writes.
     ForwardedWrite,
+    /// The same through the pooler.
+    PooledWrite,
 }
 
 /// A way in.
@@ -48,7 +50,7 @@ pub struct Site {
 
 impl Way {
     pub fn attempt(&self, login: &Login) -> Outcome {
-        let writes = self.kind == Kind::ForwardedWrite;
+        let writes = matches!(self.kind, Kind::ForwardedWrite | Kind::PooledWrite);
         login.attempt(self.address, if writes { Statement::Write } else { Statement::Read })
     }
 }
@@ -125,6 +127,17 @@ impl Site {
         Ok(site)
     }
 
+    /// Compares writes through a secondary region's `pooled-reader` with the primary's writer endpoint.
+    pub fn pooled_forwarding(pgbouncer: PgBouncer) -> Result<Site> {
+        let mut site = Site::of_west(
+            pgbouncer,
+            &[MANY_CONNECTIONS, "--write-forwarding"],
+            &["pooled-reader"],
+        )?;
+        (site.ways[0].kind, site.ways[0].leads_to_replica) = (Kind::PooledWrite, false);
+        Ok(site)
+    }
+
     /// Compares green's endpoints with its writer's own port. Blue keeps rules that trust the router's address.
     pub fn green(pgbouncer: PgBouncer) -> Result<Site> {
         let cluster = Cluster::up(pgbouncer.options(&[
@@ -147,11 +160,18 @@ impl Site {
 
     /// Compares a secondary region's endpoints with the primary's writer endpoint.
     pub fn secondary_region(pgbouncer: PgBouncer) -> Result<Site> {
-        let regions = Regions::up(&["east", "west"], pgbouncer.options(&[MANY_CONNECTIONS]))?;
+        Site::of_west(
+            pgbouncer,
+            &[MANY_CONNECTIONS],
+            &["writer", "reader", "pooled-writer", "pooled-reader"],
+        )
+    }
+
+    fn of_west(pgbouncer: PgBouncer, arguments: &[&str], names: &[&str]) -> Result<Site> {
+        let regions = Regions::up(&["east", "west"], pgbouncer.options(arguments))?;
         let [east, west] = [0, 1].map(|region| regions.dir(region));
         run(&west, "cluster modify main --pooler on")?;
-        let ways =
-            endpoints(&west, "main", &["writer", "reader", "pooled-writer", "pooled-reader"])?;
+        let ways = endpoints(&west, "main", names)?;
         let servers =
             Servers::prepare(&[data_directories(&east)?, data_directories(&west)?].concat())?;
         let reference = regions.cluster.endpoint("main", "writer")?.0;

@@ -20,12 +20,12 @@ pub struct Fixture {
 
 impl Fixture {
     /// The server has room for little more than the pooler.
-    pub fn start(release: PgBouncer, arguments: &[&str]) -> Result<Option<Fixture>> {
+    pub fn start(release: PgBouncer) -> Result<Option<Fixture>> {
         if !release.is_installed() {
             return Ok(None);
         }
         let sizes = ["--set=max_connections=14", "--set=superuser_reserved_connections=5"];
-        let cluster = Cluster::up(release.options(&[&sizes, arguments].concat()))?;
+        let cluster = Cluster::up(release.options(&sizes))?;
         cluster
             .run(&format!("cluster modify main --pooler on --pooler-connections {CONNECTIONS}"))?;
         let direct = cluster.endpoint("main", "writer")?;

@@ -1,9 +1,13 @@
 //! The pooler stays within its share of the server's and each role's connections.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::Child;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use pgwire::frames::{HEAD_BYTES, field, message};
 use postgres::NoTls;
 use tests::cluster::systemd::eventually;
 
@@ -78,6 +82,73 @@ pub fn a_pool_above_its_part_can_cancel(pooler: &Fixture) -> Result<()> {
     wait_for_waiting_clients(pooler, CONNECTIONS)?;
     cancel(sleeper)?;
     queued.into_iter().try_for_each(|client| Ok(client.join().expect("no panic")?))
+}
+
+/// The cancel request displaces a login. If that counted as failed, the pool would turn clients away when it next had no connection.
+pub fn a_cancel_at_the_limit_harms_no_later_statement(pooler: &Fixture) -> Result<()> {
+    pooler.direct.sql("create role single login connection limit 1")?;
+    let mut queued = eventually(|| pooler.session("single", "postgres"))?;
+    let sleeper = sleep(pooler, "single")?;
+    std::thread::scope(|scope| {
+        let statement = scope.spawn(|| queued.batch_execute("select"));
+        wait_for_waiting_clients(pooler, 1)?;
+        cancel(sleeper)?;
+        anyhow::Ok(statement.join().expect("no panic")?)
+    })?;
+    pooler.direct.sql(
+        "select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'single'",
+    )?;
+    pooler.session("postgres", "postgres")?;
+    Ok(queued.batch_execute("select")?)
+}
+
+pub fn many_cancels_disconnect_nobody(pooler: &Fixture) -> Result<()> {
+    const ROLES: usize = 3;
+    pooler.cluster.run("cluster modify main --pooler-connections 2")?;
+    pooler.direct.sql("create role r0 login; create role r1 login; create role r2 login")?;
+    eventually(|| pooler.session("r0", "postgres"))?;
+    let client = |number: usize| {
+        let mut socket = TcpStream::connect(pooler.pooled.0)?;
+        let user = format!("r{}", number % ROLES);
+        socket.write_all(&pgwire::startup::start(&[("user", &user), ("database", "postgres")]))?;
+        let key = read_until(&mut socket, b'K')?;
+        let request =
+            [&16_u32.to_be_bytes(), &80_877_102_u32.to_be_bytes(), &key[HEAD_BYTES..]].concat();
+        for _ in 0..25 {
+            read_until(&mut socket, b'Z')?;
+            socket.write_all(&message(b'Q', &[b"select pg_sleep(600)\0"]))?;
+            // A request has no effect while the statement is still queued.
+            socket.set_read_timeout(Some(Duration::from_millis(300)))?;
+            while socket.peek(&mut [0]).is_err() {
+                let mut cancel = TcpStream::connect(pooler.pooled.0)?;
+                cancel.write_all(&request)?;
+                cancel.read_to_end(&mut Vec::new())?;
+            }
+            socket.set_read_timeout(None)?;
+            let error = read_until(&mut socket, b'E')?;
+            ensure!(field(&error, b'C') == b"57014", "{}", error.escape_ascii());
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let clients =
+            Vec::from_iter((0..2 * ROLES).map(|number| scope.spawn(move || client(number))));
+        clients.into_iter().try_for_each(|client| client.join().expect("no panic"))
+    })
+}
+
+fn read_until(socket: &mut TcpStream, wanted: u8) -> Result<Vec<u8>> {
+    loop {
+        let mut head = [0; HEAD_BYTES];
+        socket.read_exact(&mut head)?;
+        let [kind, length @ ..] = head;
+        let mut reply = head.to_vec();
+        reply.resize(1 + u32::from_be_bytes(length) as usize, 0);
+        socket.read_exact(&mut reply[HEAD_BYTES..])?;
+        if kind == wanted {
+            return Ok(reply);
+        }
+    }
 }
 
 fn wait_for_waiting_clients(pooler: &Fixture, count: usize) -> Result<()> {

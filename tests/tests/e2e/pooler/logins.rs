@@ -131,6 +131,17 @@ pub fn a_session_keeps_no_right_that_its_role_has_lost(pooler: &Fixture) -> Resu
     eventually(|| Ok(pooler.session("clerk", "postgres")?.batch_execute("table pg_authid")?))
 }
 
+pub fn the_first_client_after_an_unlock_is_served(pooler: &Fixture) -> Result<()> {
+    pooler.direct.sql("create role seasonal login")?;
+    let mut earlier = eventually(|| pooler.session("seasonal", "postgres"))?;
+    pooler.direct.sql("alter role seasonal nologin")?;
+    pooler.wait_until("not exists (select from pg_stat_activity where usename = 'seasonal')")?;
+    ensure!(earlier.batch_execute("select").is_err());
+    pooler.direct.sql("alter role seasonal login")?;
+    std::thread::sleep(FOLLOWS_WITHIN);
+    pooler.session("seasonal", "postgres").map(drop)
+}
+
 pub fn a_login_trigger_is_not_bypassed(pooler: &Fixture) -> Result<()> {
     if pooler.direct.sql("show server_version_num")?.parse::<u32>()? < 170_000 {
         return Ok(());

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
-use registry::annotations::POOLER;
+use anyhow::{Context as _, Result, ensure};
+use registry::annotations::{POOL_MAY_REACH_WRITER, POOLER};
 use registry::pooling::Pooler;
 use registry::{Client, ClusterChange};
 use tests::cluster::systemd::eventually;
@@ -39,11 +39,37 @@ pub fn a_key_with_a_passphrase_is_served(pooler: &Fixture) -> Result<()> {
     Ok(earlier.batch_execute("select")?)
 }
 
+/// Returns when the router has confirmed it.
+fn set_replicas_only(pooler: &Fixture, replicas_only: bool) -> Result<()> {
+    let control = Client::new(&pooler.cluster.control_address()?);
+    let edit = POOLER.edit(Some(Pooler { replicas_only, ..Pooler::default() }));
+    control.change_cluster("main", vec![ClusterChange::Annotate([edit].into())])?;
+    eventually(|| {
+        let cluster = control.cluster("main")?.cluster;
+        let readers = cluster.endpoint("pooled-reader").context("no such endpoint")?;
+        ensure!(POOL_MAY_REACH_WRITER.is_true(&readers.annotations) != replicas_only);
+        Ok(())
+    })
+}
+
+pub fn clients_of_a_read_only_pool_wait_for_a_server(pooler: &Fixture) -> Result<()> {
+    let readers = pooler.cluster.endpoint("main", "pooled-reader")?;
+    set_replicas_only(pooler, true)?;
+    let client = std::thread::spawn(move || {
+        readers.program("psql").env("PGCONNECT_TIMEOUT", "0").args(["-Xwc", "select"]).output()
+    });
+    // The router holds a direct client for 20 seconds.
+    std::thread::sleep(std::time::Duration::from_secs(25));
+    ensure!(!client.is_finished(), "{:?}", client.join());
+    set_replicas_only(pooler, false)?;
+    let output = client.join().expect("no panic")?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
 pub fn a_read_only_pool_leaves_a_promoted_replica(pooler: &Fixture) -> Result<()> {
     let cluster = &pooler.cluster;
-    let read_only = POOLER.edit(Some(Pooler { replicas_only: true, ..Pooler::default() }));
-    Client::new(&cluster.control_address()?)
-        .change_cluster("main", vec![ClusterChange::Annotate([read_only].into())])?;
+    set_replicas_only(pooler, true)?;
     cluster.run("cluster add-instance main")?;
     let readers = cluster.endpoint("main", "pooled-reader")?;
     let check = "do $$ begin assert pg_is_in_recovery(); end $$";

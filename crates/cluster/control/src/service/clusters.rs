@@ -19,7 +19,7 @@ use super::{Inner, Service};
 use crate::error::problem;
 use crate::health::liveness::DOWN_AFTER;
 use crate::health::usage::milliseconds;
-use crate::policy::clusters::pool_status::PoolReports;
+use crate::policy::clusters::PoolReports;
 use crate::policy::clusters::{Fleet, actions, hosts, plan, progress, requests, status};
 use crate::policy::{documents, endpoints, global};
 use crate::store::records::{RecordChange, Records};
@@ -230,7 +230,7 @@ impl Service {
     pub(crate) fn router_activity(
         &self,
         host: String,
-        RouterReport { activity: beat, process, pools, pool_warnings }: RouterReport,
+        RouterReport { activity: beat, process, pools, pool_warnings, replicas_only }: RouterReport,
     ) -> Result<(), Problem> {
         let mut inner = self.lock();
         let (own_host, only) = kubernetes::split_router_name(&host);
@@ -248,7 +248,7 @@ impl Service {
             (name, *id) != (&host, process) && at.elapsed() < DOWN_AFTER
         });
         if !pools.is_empty() || !pool_warnings.is_empty() {
-            let pools = PoolReports { usage: pools, warnings: pool_warnings };
+            let pools = PoolReports { usage: pools, warnings: pool_warnings, replicas_only };
             reports.pools.insert((host.clone(), process), (pools, Instant::now()));
         }
         if reports.routers.insert(host, (beat, Instant::now())).is_none() {

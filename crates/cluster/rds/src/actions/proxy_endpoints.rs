@@ -1,10 +1,13 @@
 //! Actions on a DB proxy's additional endpoints.
 //!
 //! The proxy's record is written first, and the cluster's pooler follows it. A read-only endpoint is neither available
-//! nor has an address until it has (rule A11).
+//! nor has an address until the routers have confirmed that (rule A11).
+
+use std::time::{Duration, Instant};
 
 use admin::records::store::Stored;
 use registry::ClusterStatus;
+use registry::annotations::POOL_MAY_REACH_WRITER;
 use registry::pooling::{Pooler, READER_ENDPOINT, WRITER_ENDPOINT};
 use serde_json::{Value, json};
 
@@ -22,6 +25,8 @@ use crate::{Error, Params, Result, Time};
 const ENDPOINT: &str = "DBProxyEndpointName";
 const ENDPOINTS_MAX: usize = 20;
 const AVAILABLE: &str = "available";
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) const ACTIONS: &[Action] = &[
     action(
@@ -36,9 +41,25 @@ pub(super) const ACTIONS: &[Action] = &[
 const ENDPOINTS: Listing =
     Listing { name: "DBProxyEndpoints", order: &[NAME, ENDPOINT], filters: &[] };
 
+fn may_reach_writer(target: &ClusterStatus) -> bool {
+    let endpoint = target.cluster.endpoint(READER_ENDPOINT);
+    endpoint.is_some_and(|endpoint| POOL_MAY_REACH_WRITER.is_true(&endpoint.annotations))
+}
+
+/// The cluster's status once its routers keep the readers off the writer, or after a short time.
+fn wait_for_routers(state: &State<'_>, mut target: ClusterStatus) -> ClusterStatus {
+    let begun = Instant::now();
+    while may_reach_writer(&target) && begun.elapsed() < CONFIRMED_WITHIN {
+        std::thread::sleep(POLL_EVERY);
+        target = state.control.cluster(&target.cluster.name).unwrap_or(target);
+    }
+    target
+}
+
 /// The `Status` of a read-only endpoint on this cluster, which is available only if it cannot reach the writer.
 fn read_only_status(target: &ClusterStatus) -> &'static str {
-    let is_confined = Pooler::of(&target.cluster).is_some_and(|pooler| pooler.replicas_only);
+    let is_confined = Pooler::of(&target.cluster).is_some_and(|pooler| pooler.replicas_only)
+        && !may_reach_writer(target);
     let may_still_forward = target.instances.iter().any(|instance| instance.pending_forwarding);
     if target.cluster.forwards_writes() {
         "incompatible-network"
@@ -129,7 +150,10 @@ fn create_endpoint(state: &State<'_>, params: &Params) -> Result<Value> {
         admin::pooler::check_read_only(status.cluster.write_forwarding).map_err(refused)?;
     }
     proxy.value.endpoints.insert(name.clone(), endpoint.clone());
-    let target = save(state, &mut proxy)?;
+    let mut target = save(state, &mut proxy)?;
+    if endpoint.is_read_only {
+        target = target.map(|status| wait_for_routers(state, status));
+    }
     let described = describe_endpoint(state, &proxy.value, &name, &endpoint, target.as_ref());
     Ok(json!({ "DBProxyEndpoint": described }))
 }

@@ -17,6 +17,7 @@ const VERIFIER_BYTES_MAX: usize = 900;
 const KEY_BYTES: usize = 32;
 const SALT_BYTES: usize = 16;
 
+#[derive(PartialEq)]
 pub(super) struct Account {
     pub verifier: Option<String>,
     /// A daemon of release 0.4.0 does not send them.

@@ -28,6 +28,8 @@ pub(super) enum State {
     Granted,
     /// It must end now. If it was granted, it counts until its backend has ended.
     Ended,
+    /// It was waiting, and must make way for a cancel request.
+    Withdrawn,
 }
 
 /// What a pool has and wants, as PgBouncer sees it.
@@ -167,6 +169,18 @@ impl Budget {
         for connection in self.connections.values() {
             if connection.endpoint == endpoint && must_end(connection) {
                 connection.state.send_replace(State::Ended);
+            }
+        }
+    }
+
+    /// Tells a pool's waiting connections to give up in this way.
+    pub fn stop_waiting(&self, endpoint: SocketAddr, pool: &PoolName, how: State) {
+        for connection in self.connections.values() {
+            if connection.endpoint == endpoint
+                && connection.pool == *pool
+                && connection.is_waiting()
+            {
+                connection.state.send_replace(how);
             }
         }
     }

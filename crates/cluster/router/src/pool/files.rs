@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use registry::pool_access::Access;
 use registry::pooling::{Pooler, WAIT_SECONDS_DEFAULT};
@@ -11,6 +12,9 @@ use super::names::{BUILT_IN_USER, CONSOLE_USER, LOOKUP_USER, quoted};
 use super::{rules, tls};
 
 pub(super) const FILES: usize = 6;
+/// How long the router holds a server login while there is no server or no budget. Clients have their own, shorter timeouts, and
+/// PgBouncer would turn them away at once after a failed login.
+pub(crate) const HOLD_FOR: Duration = Duration::from_hours(30 * 24);
 /// Connections are replaced so often, which spreads them over replicas that have been added.
 const SERVER_LIFETIME_SECONDS: &str = "600";
 const LOGIN_SECONDS_MIN: u32 = 60;
@@ -103,13 +107,14 @@ pub(super) struct Tuning {
 }
 
 impl Tuning {
+    pub fn lifetime(self) -> &'static str {
+        if self.recycles { "0" } else { SERVER_LIFETIME_SECONDS }
+    }
+
     pub fn settings(self) -> [(&'static str, String); 4] {
         [
             ("default_pool_size", self.pool_size.to_string()),
-            (
-                "server_lifetime",
-                if self.recycles { "0" } else { SERVER_LIFETIME_SECONDS }.to_owned(),
-            ),
+            ("server_lifetime", self.lifetime().to_owned()),
             ("server_idle_timeout", if self.closes_idle { "0.05" } else { "60" }.to_owned()),
             ("query_wait_timeout", self.wait_seconds.unwrap_or(0).to_string()),
         ]
@@ -180,8 +185,7 @@ fn settings(fixed: &Fixed, wanted: &Configuration, tuning: Tuning, reloads: u64)
     if reloads > 0 && tls_reconnects(fixed.version) {
         set("server_tls_protocols", &"not_reloaded_on_purpose");
     }
-    // The router holds a login while there is no server or no budget. Zero would end each at once.
-    set("server_connect_timeout", &3600);
+    set("server_connect_timeout", &HOLD_FOR.as_secs());
     set("server_login_retry", &0.05);
     set("client_login_timeout", &wanted.login_seconds);
     // Anybody can make up databases. A client that is logging in does not keep its own from being freed.

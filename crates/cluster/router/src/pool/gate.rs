@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Thread;
@@ -22,7 +22,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::budget::{Budget, State};
-use super::lookup::{AGE_MAX, Directory, Lookups};
+use super::lookup::{AGE_MAX, Directory, Lookups, read_startup};
 use super::names::{LOOKUP_USER, PoolName};
 use crate::relay::{peek, prepare};
 use crate::routes::Wish;
@@ -38,7 +38,7 @@ pub(super) type Unidentified = BTreeMap<SocketAddr, oneshot::Sender<PoolName>>;
 
 /// What a pool's connections and its supervisor share.
 pub(crate) struct Gate {
-    endpoint: SocketAddr,
+    pub(super) endpoint: SocketAddr,
     decoy_key: hmac::Key,
     directory: watch::Receiver<Directory>,
     /// The text of `auth_query`, which is a secret.
@@ -46,6 +46,10 @@ pub(crate) struct Gate {
     pub(super) budget: Arc<Mutex<Budget>>,
     pub(super) supervisor: OnceLock<Thread>,
     pub(super) unidentified: Mutex<Unidentified>,
+    /// These have sent their startup packet.
+    pub(super) withdrawn_logins: Mutex<Vec<std::net::TcpStream>>,
+    /// The servers have got these. Closing them tells PgBouncer so.
+    pub(super) forwarded_cancels: Mutex<Vec<OwnedFd>>,
     pub(super) last_login: Mutex<Option<Instant>>,
     pub(super) replicas_only: AtomicBool,
 }
@@ -64,6 +68,8 @@ impl Gate {
             budget,
             supervisor: OnceLock::new(),
             unidentified: Mutex::default(),
+            withdrawn_logins: Mutex::default(),
+            forwarded_cancels: Mutex::default(),
             last_login: Mutex::default(),
             replicas_only: AtomicBool::new(false),
         })
@@ -78,6 +84,13 @@ impl Gate {
         self.supervisor.get().into_iter().for_each(Thread::unpark);
     }
 
+    /// Closes the connections that wait for the supervisor.
+    pub(super) fn close_pending(&self) {
+        lock(&self.unidentified).clear();
+        lock(&self.withdrawn_logins).clear();
+        lock(&self.forwarded_cancels).clear();
+    }
+
     /// Serves a connection to its end.
     pub async fn serve(
         &self,
@@ -89,8 +102,12 @@ impl Gate {
         // PgBouncer knows its own end of the connection by the time that it sends something.
         let Ok(Ok(first)) = timeout(FIRST_PACKET_WITHIN, peek(&stream)).await else { return };
         if let Ok(Some((Packet::Cancel(_), _))) = parse(&first, &mut Asked::default()) {
-            return serve(hall, wish, stream, from).await;
+            let socket = stream.as_fd().try_clone_to_owned();
+            serve(hall, wish, stream, from).await;
+            lock(&self.forwarded_cancels).extend(socket);
+            return self.wake_supervisor();
         }
+        prepare(&stream).ok(); // without it, a login only takes longer
         match self.identify(&stream, from).await {
             Some(pool) if pool.role == LOOKUP_USER => {
                 self.serve_lookups(stream, pool.database).await
@@ -111,7 +128,6 @@ impl Gate {
     }
 
     async fn serve_lookups(&self, stream: TcpStream, database: String) {
-        prepare(&stream).ok(); // without it, a login only takes longer
         let note_login = || {
             *lock(&self.last_login) = Some(Instant::now());
             if self.directory.borrow().current_at.is_none_or(|at| at.elapsed() >= AGE_MAX) {
@@ -161,6 +177,9 @@ impl Gate {
                 () = serve_observed(hall, Arc::new(self.wish(wish)), stream, from, note_server) => {}
                 () = end_when_told => {}
             }
+        } else if *state.borrow() == State::Withdrawn && read_startup(&stream).await.is_ok() {
+            lock(&self.withdrawn_logins).extend(stream.into_std());
+            self.wake_supervisor();
         }
         lock(&self.budget).release(ticket, Instant::now());
     }

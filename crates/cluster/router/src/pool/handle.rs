@@ -65,6 +65,10 @@ impl Pool {
         lock(&self.shared).warnings.clone()
     }
 
+    pub fn is_confined(&self) -> bool {
+        lock(&self.shared).is_confined
+    }
+
     pub fn lacks_access(&self) -> bool {
         lock(&self.shared).lacks_access
     }

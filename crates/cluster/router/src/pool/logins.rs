@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::accounts::Accounts;
 use super::daemons::Reading;
 use super::files::{self, Configuration, Tuning, Version};
+use super::intersection::intersect;
 use super::lookup::Directory;
 use super::process::{PgBouncer, Program};
 use super::reload::Loaded;
@@ -31,15 +32,39 @@ pub(super) struct Inputs {
     pooler: Pooler,
     reading: Reading,
     local: Option<(u64, Arc<Access>)>,
+    /// Of the writer to which writes are forwarded.
+    writers: Option<Reading>,
 }
 
 impl Inputs {
     pub fn new(pooler: &Pooler, reading: &Reading, source: &Source) -> Inputs {
-        Inputs { pooler: pooler.clone(), reading: reading.clone(), local: source.local.clone() }
+        Inputs {
+            pooler: pooler.clone(),
+            reading: reading.clone(),
+            local: source.local.clone(),
+            writers: source.forwarding_target.as_ref().and_then(|target| target.reading.clone()),
+        }
     }
 
-    fn version(&self) -> (&Pooler, u64, Option<u64>) {
-        (&self.pooler, self.reading.number, self.local.as_ref().map(|(number, _)| *number))
+    fn version(&self) -> (&Pooler, u64, Option<u64>, Option<u64>) {
+        let writers = self.writers.as_ref().map(|reading| reading.number);
+        (&self.pooler, self.reading.number, self.local.as_ref().map(|(number, _)| *number), writers)
+    }
+
+    /// The server's rules, less the clients whose forwarded writes the writer would refuse.
+    fn access(&self) -> anyhow::Result<Arc<Access>> {
+        let own = &self.reading.access;
+        let Some(Reading { access: writers, .. }) = &self.writers else {
+            return Ok(Arc::clone(own));
+        };
+        if let Some(problem) = &writers.problem {
+            anyhow::bail!("on the writer to which writes are forwarded, {problem}");
+        }
+        Ok(Arc::new(Access {
+            rules: intersect(&own.rules, &writers.rules)?,
+            requires_tls: own.requires_tls || writers.requires_tls,
+            ..Access::clone(own)
+        }))
     }
 }
 
@@ -56,8 +81,9 @@ impl Policy {
         let access = &inputs.reading.access;
         let local = inputs.local.as_ref().map_or(access, |(_, local)| local);
         let mut unsupported = Vec::new();
-        let configuration =
-            Configuration::new(version, &inputs.pooler, access, local, &mut unsupported);
+        let configuration = inputs.access().and_then(|access| {
+            Configuration::new(version, &inputs.pooler, &access, local, &mut unsupported)
+        });
         let configuration = configuration.map_err(|error| format!("{error:#}"));
         let accounts = Arc::new(Accounts::new(access, &mut unsupported));
         unsupported.dedup();
@@ -107,7 +133,11 @@ impl Logins {
         let before = self.accounts();
         if inputs.version() != self.policy.inputs.version() {
             directory.send_modify(|directory| directory.current_at = None);
-            self.policy = Policy::new(bouncer.version(), inputs);
+            let policy = Policy::new(bouncer.version(), inputs);
+            let has_new_rules = policy.configuration != self.policy.configuration;
+            self.revocations
+                .suspect(|role| has_new_rules || before.role(role) != policy.accounts.role(role));
+            self.policy = policy;
         }
         let pools = bouncer.pools()?;
         self.revocations.observe(&pools, &before);
@@ -130,7 +160,7 @@ impl Logins {
         let is_loaded = self.policy.wanted().is_ok_and(|wanted| self.loaded.admits_as(wanted));
         directory.send_replace(Directory {
             accounts: self.accounts(),
-            current_at: is_loaded.then_some(inputs.reading.at),
+            current_at: source.current_at().filter(|_| is_loaded),
             barred: self.revocations.barred(&self.policy.accounts),
             reused: self.revocations.reused(&self.policy.accounts),
             tls_changed_at: self.loaded.tls_restricted_at,
@@ -146,6 +176,9 @@ impl Logins {
         is_settled: bool,
         tuning: Tuning,
     ) -> anyhow::Result<bool> {
+        if self.revocations.has_stale_pool {
+            self.loaded.request_reconnect();
+        }
         let stamp = &self.policy.inputs.reading.access.session_stamp;
         if !self.loaded.wants_quiet(stamp, is_settled) {
             return Ok(false);

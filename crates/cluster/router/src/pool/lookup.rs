@@ -80,7 +80,8 @@ pub(super) struct Lookups<'a> {
 impl Lookups<'_> {
     pub async fn serve(mut self) -> io::Result<()> {
         let mut input = Frames::default();
-        self.greet(&mut input).await?;
+        read_startup(&self.stream).await?;
+        write_all(&self.stream, &replies::welcome()).await?;
         let lookup = message(b'P', &[b"\0", self.query.as_bytes(), b"\0\0\0"]);
         let check = message(b'Q', &[CHECK_QUERY.as_bytes(), b"\0"]);
         loop {
@@ -105,23 +106,6 @@ impl Lookups<'_> {
                 Some(message) => return Ok(message.to_vec()),
                 None => self.receive(input).await?,
             }
-        }
-    }
-
-    async fn greet(&self, input: &mut Frames) -> io::Result<()> {
-        let mut asked = Asked::default();
-        loop {
-            let Some((packet, length)) =
-                parse(input.unread(), &mut asked).map_err(io::Error::other)?
-            else {
-                self.receive(input).await?;
-                continue;
-            };
-            input.take(length);
-            if packet == Packet::Start {
-                return write_all(&self.stream, &replies::welcome()).await;
-            }
-            write_all(&self.stream, b"N").await?;
         }
     }
 
@@ -162,6 +146,25 @@ impl Lookups<'_> {
                 changed = self.directory.changed() => changed.map_err(|_| "the pooler is stopping")?,
                 () = sleep_until((arrived + wait).into()) => {
                     return Err("the server's authentication rules are not available; see `sixfold cluster show`");
+                }
+            }
+        }
+    }
+}
+
+/// Declines encryption, and reads PgBouncer's startup packet.
+pub(super) async fn read_startup(stream: &TcpStream) -> io::Result<()> {
+    let (mut asked, mut bytes) = (Asked::default(), Vec::new());
+    loop {
+        match parse(&bytes, &mut asked).map_err(io::Error::other)? {
+            Some((Packet::Start, _)) => return Ok(()),
+            Some((_, length)) => {
+                bytes.drain(..length);
+                write_all(stream, b"N").await?;
+            }
+            None => {
+                if read_more(stream, &mut bytes).await? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
         }

@@ -6,17 +6,20 @@
 //!                           └─────► budget ──► an ordinary session of the router ──► PostgreSQL
 //! ```
 //!
-//! Reading order: [`names`]; who may log in: [`accounts`], [`rules`], [`tls`], [`lookup`]; server connections: [`budget`], [`gate`],
-//! [`stuck`]; PgBouncer: [`files`], [`console`], [`process`], [`reload`], [`revocation`]; the servers: [`daemons`], [`source`];
+//! Reading order: [`names`]; who may log in: [`accounts`], [`rules`], [`intersection`], [`tls`], [`lookup`]; server connections: [`budget`], [`gate`],
+//! [`cancels`], [`stuck`]; PgBouncer: [`files`], [`console`], [`process`], [`reload`], [`revocation`]; the servers: [`daemons`], [`forwarding`], [`source`];
 //! and what drives them: [`logins`], [`supervisor`] and its [`handle`].
 
 mod accounts;
 mod budget;
+mod cancels;
 mod console;
 mod daemons;
 mod files;
+mod forwarding;
 mod gate;
 mod handle;
+mod intersection;
 mod logins;
 mod lookup;
 mod names;
@@ -29,6 +32,7 @@ mod stuck;
 mod supervisor;
 mod tls;
 
+pub(crate) use files::HOLD_FOR;
 pub(crate) use gate::Gate;
 pub(crate) use handle::{Budgets, Pool};
 pub(crate) use supervisor::{Site, Status};

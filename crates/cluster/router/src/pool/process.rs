@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,9 @@ use anyhow::{Context as _, bail, ensure};
 use registry::pooling::Usage;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{Resource, Signal, getrlimit, set_parent_process_death_signal};
+use rustix::process::{
+    Pid, Resource, Signal, getrlimit, kill_process, set_parent_process_death_signal,
+};
 use system::privileges::{User, is_root};
 
 use super::console::{Console, Row};
@@ -194,6 +196,43 @@ impl PgBouncer {
             Some((SocketAddr::new(ip, row.get("local_port")?.parse().ok()?), pool_name(row)?))
         };
         Ok(self.console.run("SHOW SERVERS")?.iter().filter_map(connection).collect())
+    }
+
+    /// Whether a pool is known to have a server's parameters for its new clients. It forgets them when it has to reconnect.
+    pub fn has_parameters(&mut self, pool: &PoolName) -> anyhow::Result<bool> {
+        Ok(self.console.run("SHOW SERVERS")?.iter().any(|row| {
+            pool_name(row).as_ref() == Some(pool)
+                && row
+                    .get("state")
+                    .is_some_and(|state| ["active", "idle"].contains(&state.as_str()))
+                && row.get("close_needed").is_some_and(|flag| flag == "0")
+        }))
+    }
+
+    /// It acts on nothing that `work` sends until that has returned.
+    pub fn while_stopped(&self, work: impl FnOnce()) -> anyhow::Result<()> {
+        let pid = Pid::from_child(&self.child.0);
+        kill_process(pid, Signal::STOP).context("cannot pause PgBouncer")?;
+        work();
+        kill_process(pid, Signal::CONT).context("cannot resume PgBouncer")
+    }
+
+    /// Closes the connections of cancel requests. That frees the cancelled server connections, and PgBouncer 1.18 exits if their
+    /// lifetime has ended meanwhile.
+    pub fn end_cancel_requests(&mut self, requests: Vec<OwnedFd>) -> anyhow::Result<()> {
+        let is_affected = self.version() < (1, 19);
+        if is_affected {
+            self.console.run(&format!("SET server_lifetime = '{}'", u32::MAX))?;
+        }
+        for socket in requests {
+            rustix::net::shutdown(socket, rustix::net::Shutdown::Both).ok(); // it may have ended already
+        }
+        if is_affected {
+            // It has seen the connections end by the time that it reads the command after this one.
+            self.console.run("SHOW VERSION")?;
+            self.console.run(&format!("SET server_lifetime = '{}'", self.tuning.lifetime()))?;
+        }
+        Ok(())
     }
 
     /// Does nothing before 1.24, which can only disconnect all clients of a database.

@@ -71,6 +71,10 @@ impl Loaded {
         }
     }
 
+    pub fn request_reconnect(&mut self) {
+        self.session_stamp.clear();
+    }
+
     /// Whether PgBouncer is to be kept quiet now for [`Loaded::reconnect`]. That is put off unless the servers are `settled`.
     pub fn wants_quiet(&mut self, session_stamp: &str, is_settled: bool) -> bool {
         let is_due = self.has_new_tls() || self.session_stamp != session_stamp;

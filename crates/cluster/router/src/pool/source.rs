@@ -8,6 +8,7 @@ use registry::pool_access::Access;
 use registry::{Endpoints, ServerAt};
 
 use super::daemons::{Daemons, Reading};
+use super::forwarding::ForwardingTarget;
 use super::lookup::AGE_MAX;
 use crate::routes::{Wish, choose, has_remote_writer};
 
@@ -16,6 +17,7 @@ const IDLE_READ_EVERY: Duration = Duration::from_secs(10);
 const REPLAYED_WITHIN: Duration = Duration::from_millis(1200);
 /// Until then, a daemon that does not answer is taken for a failover that the control plane has yet to notice.
 const FAILING_FOR: Duration = Duration::from_secs(8);
+const OUTDATED_PRIMARY: &str = "the primary region runs an earlier release, so this region's rules apply instead of the primary's; upgrade it";
 
 #[derive(Default)]
 pub(super) struct Source {
@@ -26,6 +28,7 @@ pub(super) struct Source {
     pub reading: Option<Reading>,
     /// In a secondary region, what one of its own servers has said. Clients expect this region's certificate.
     pub local: Option<(u64, Arc<Access>)>,
+    pub forwarding_target: Option<ForwardingTarget>,
     /// Why there is a server and no new reading.
     pub failure: Option<String>,
     /// Set while a server of an earlier release makes the reading less exact.
@@ -48,9 +51,7 @@ impl Source {
         self.local = local.or(self.local.take()).filter(|_| is_remote);
         if is_remote && candidates.iter().any(|writer| !daemons.follows(&writer.address)) {
             candidates = replicas().collect();
-            self.warning = Some(
-                "the primary region runs an earlier release, so this region's rules apply instead of the primary's; upgrade it".to_owned(),
-            );
+            self.warning = Some(OUTDATED_PRIMARY.to_owned());
         }
         // A pool for replicas only avoids the writer, but may ask it.
         let writer = servers
@@ -80,6 +81,38 @@ impl Source {
                 "instance {name} runs an earlier release, so its TLS parameters and its roles' limits are not followed; reboot it"
             ));
         }
+    }
+
+    /// Comes after each [`Source::update`].
+    pub fn follow_forwarding(
+        &mut self,
+        daemons: &Daemons,
+        forwards: bool,
+        writer: Option<&ServerAt>,
+        last_login: Option<Instant>,
+    ) {
+        if !forwards {
+            self.forwarding_target = None;
+            return;
+        }
+        let target = self.forwarding_target.get_or_insert_default();
+        target.update(daemons, writer, needed_since(daemons.changed_at(), last_login));
+        if target.is_outdated {
+            self.warning = Some(OUTDATED_PRIMARY.to_owned());
+        }
+        if target.is_unreadable()
+            && self.available_since.is_some_and(|since| since.elapsed() > FAILING_FOR)
+        {
+            self.failure.get_or_insert_with(|| {
+                "cannot read the rules of the writer to which writes are forwarded; check that its metrics port is reachable, or turn write forwarding off".to_owned()
+            });
+        }
+    }
+
+    /// The readings have every change that was in force at this time.
+    pub fn current_at(&self) -> Option<Instant> {
+        let own = self.reading.as_ref()?.at;
+        self.forwarding_target.as_ref().map_or(Some(own), |target| target.current_at(own))
     }
 
     pub fn has_server(&self) -> bool {

@@ -12,6 +12,7 @@ use registry::pooling::{self, Usage, Warnings};
 use tokio::sync::watch;
 
 use super::budget::{Advice, Share};
+use super::cancels;
 use super::daemons::Daemons;
 use super::files::{self, Tuning};
 use super::gate::Gate;
@@ -22,7 +23,7 @@ use super::process::PgBouncer;
 use super::source::{Source, usable};
 use super::stuck::{Look, Stuck};
 use crate::known::Known;
-use crate::routes::Wish;
+use crate::routes::{Wish, has_remote_writer};
 use crate::seats::Seats;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -45,6 +46,8 @@ pub(crate) struct Site {
     pub servers: SocketAddr,
     pub wish: Arc<Wish>,
     pub known: Weak<Known>,
+    /// Of a pool for readers, this knows the writer of the global database.
+    pub primary: Arc<Known>,
     pub seats: Arc<Seats>,
 }
 
@@ -65,6 +68,8 @@ pub(super) struct Shared {
     pub warnings: Warnings,
     /// No client could log in, so none could wake a paused cluster.
     pub lacks_access: bool,
+    /// It has left the writer, and leads only to replicas.
+    pub is_confined: bool,
 }
 
 pub(super) struct Supervisor {
@@ -109,7 +114,7 @@ impl Supervisor {
             }
             if self.running.is_none() {
                 self.directory.send_modify(|directory| directory.current_at = None);
-                lock(&self.gate.unidentified).clear();
+                self.gate.close_pending();
             }
             std::thread::park_timeout(self.pause);
         }
@@ -121,6 +126,7 @@ impl Supervisor {
         let mut warnings =
             running.map(|(_, logins)| logins.warnings(&self.source)).unwrap_or_default();
         shared.lacks_access = self.source.reading.is_none();
+        shared.is_confined = self.gate.replicas_only.load(SeqCst);
         shared.status = outcome.unwrap_or_else(|error| {
             if matches!(shared.status, Status::Failed(_)) {
                 self.start_at = Instant::now() + RESTART_AFTER;
@@ -147,16 +153,27 @@ impl Supervisor {
     fn follow_servers(&mut self, wanted: &pooling::Pool) -> Option<Arc<Endpoints>> {
         let known = self.site.known.upgrade()?;
         let replicas_only = wanted.settings.replicas_only && *self.site.wish != Wish::Writer;
-        self.gate.replicas_only.store(replicas_only, SeqCst);
+        if self.gate.replicas_only.swap(replicas_only, SeqCst) != replicas_only {
+            // These are still looking for a server of the former kind.
+            lock(&self.gate.budget).end_if(self.site.listen, |connection| {
+                connection.granted_at.is_some() && connection.server.is_none()
+            });
+        }
         self.daemons.avoid_stopping(|servers| known.avoid(servers));
         let servers = Arc::clone(&known.servers().borrow());
-        let daemons = known.global_daemon().into_iter().chain(wanted.daemons.clone());
+        let forwards = wanted.forwards_writes && *self.site.wish != Wish::Writer;
+        let primary = if forwards { &self.site.primary } else { &known };
+        let writer = primary.servers().borrow().writer.clone();
+        let writer =
+            writer.or_else(|| servers.writer.clone().filter(|_| !has_remote_writer(&servers)));
+        let daemons = primary.global_daemon().into_iter().chain(wanted.daemons.clone());
         self.daemons.follow(&daemons.collect(), replicas_only);
         if replicas_only {
             self.leave_writer(&servers);
         }
         let last_login = *lock(&self.gate.last_login);
         self.source.update(&self.daemons, &servers, &self.site.wish, last_login);
+        self.source.follow_forwarding(&self.daemons, forwards, writer.as_ref(), last_login);
         Some(servers)
     }
 
@@ -192,10 +209,13 @@ impl Supervisor {
                 &inputs,
             )?,
         };
+        cancels::finish(&self.gate, &mut bouncer)?;
         let (mut pools, revoked) = logins.update(&mut bouncer, &inputs, &self.directory)?;
         self.stuck.observe(&pools);
         pools.retain(|pool| pool.name.role != LOOKUP_USER);
-        self.end_connections(&pools, &revoked);
+        lock(&self.gate.budget)
+            .end_if(self.site.listen, |connection| revoked.contains(&connection.pool.role));
+        cancels::make_way(&self.gate, &mut bouncer, &pools)?;
         logins.publish(&inputs, &self.source, &self.directory);
 
         let usable = usable(servers, &self.gate.wish(&self.site.wish));
@@ -240,17 +260,6 @@ impl Supervisor {
         self.running = Some((bouncer, logins));
         let usage = pools.iter().fold(Usage::default(), |sum, pool| sum.plus(pool.usage));
         Ok(Status::Open(Usage { servers: advice.granted, servers_max: limit, ..usage }))
-    }
-
-    /// Ends the connections of `revoked` roles, and those that keep a cancel request waiting: PgBouncer opens one connection at a
-    /// time for each pool.
-    fn end_connections(&self, pools: &[Look], revoked: &BTreeSet<String>) {
-        let cancelling: Vec<_> =
-            pools.iter().filter(|pool| pool.waiting_cancels > 0).map(|pool| &pool.name).collect();
-        lock(&self.gate.budget).end_if(self.site.listen, |connection| {
-            revoked.contains(&connection.pool.role)
-                || (connection.granted_at.is_none() && cancelling.contains(&&connection.pool))
-        });
     }
 
     /// Tells each new connection its pool, and closes those that are not PgBouncer's or must not reach a server.

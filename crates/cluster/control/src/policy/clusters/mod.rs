@@ -14,7 +14,7 @@ mod object_names;
 pub(crate) mod ownership;
 mod placement;
 pub(crate) mod plan;
-pub(crate) mod pool_status;
+mod pool_status;
 mod pooler;
 pub(crate) mod progress;
 mod relocation;
@@ -26,15 +26,16 @@ pub(crate) mod validate;
 pub(crate) mod waiting;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use registry::pooling::{Usage, Warnings};
 use registry::start_failures::StartFailure;
 use registry::{
     DbCluster, DbInstance, HostHeartbeat, HostMark, HostSpec, InstanceHeartbeat, InstanceReport,
     InstanceRole, InstanceState, ParametersReport, RouterActivity,
 };
 
-use self::pool_status::PoolReports;
 use crate::health::instances::Heard;
 use crate::health::liveness::DOWN_AFTER;
 use crate::policy::fitness::{Fitness, Unmet};
@@ -42,6 +43,14 @@ use crate::policy::global;
 use crate::store::membership::Membership;
 use crate::store::records::Records;
 use crate::store::state::{State, VolumeRecord};
+
+/// What one router process reports of its pools, by their listeners' addresses.
+#[derive(Debug)]
+pub(crate) struct PoolReports {
+    pub usage: Vec<(SocketAddr, Usage)>,
+    pub warnings: Vec<(SocketAddr, Warnings)>,
+    pub replicas_only: Vec<SocketAddr>,
+}
 
 /// The last heartbeats of the hosts, by their names.
 #[derive(Debug, Default)]

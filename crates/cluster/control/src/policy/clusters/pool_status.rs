@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use registry::annotations::{POOL_USAGE, POOL_WARNINGS};
+use registry::annotations::{POOL_MAY_REACH_WRITER, POOL_USAGE, POOL_WARNINGS};
 use registry::pooling::{Usage, Warnings};
 use registry::{ClusterPhase, DbCluster, DbEndpoint, Listener, kubernetes};
 
@@ -14,17 +14,11 @@ use crate::health::liveness::DOWN_AFTER;
 const UNSUPPORTED_MAX: usize = 16;
 const WARNING_BYTES_MAX: usize = 1024;
 
-/// What one router process reports of its pools, by their listeners' addresses.
-#[derive(Debug)]
-pub(crate) struct PoolReports {
-    pub usage: Vec<(SocketAddr, Usage)>,
-    pub warnings: Vec<(SocketAddr, Warnings)>,
-}
-
 /// Gives a pooled endpoint of this cluster its usage and its warnings.
 pub(super) fn annotate(fleet: &Fleet<'_>, cluster: &DbCluster, endpoint: &mut DbEndpoint) {
     let is_pooled = endpoint.pooled_target().is_some();
     let (mut usage, mut reported) = (Usage::default(), Vec::new());
+    let mut may_reach_writer = false;
     for listener in endpoint.listeners.iter().filter(|_| is_pooled) {
         for (router, address) in routers(&cluster.name, listener) {
             let failure = start_failure(fleet, &router, address);
@@ -34,6 +28,8 @@ pub(super) fn annotate(fleet: &Fleet<'_>, cluster: &DbCluster, endpoint: &mut Db
             }));
             for process in fleet.reports.pools_of(&router, fleet.now) {
                 usage = usage.plus(find(&process.usage, address).copied().unwrap_or_default());
+                may_reach_writer |= find(&process.usage, address).is_some()
+                    && !process.replicas_only.contains(&address);
                 reported.extend(find(&process.warnings, address).cloned());
             }
         }
@@ -43,6 +39,7 @@ pub(super) fn annotate(fleet: &Fleet<'_>, cluster: &DbCluster, endpoint: &mut Db
     let has_servers = cluster.phase == ClusterPhase::Running && !cluster.instances.is_empty();
     warnings.logins_blocked.take_if(|_| !has_servers);
     let has_warnings = warnings != Warnings::default();
+    POOL_MAY_REACH_WRITER.set(&mut endpoint.annotations, may_reach_writer.then_some(true));
     POOL_USAGE.set(&mut endpoint.annotations, is_pooled.then_some(usage));
     POOL_WARNINGS.set(&mut endpoint.annotations, has_warnings.then_some(warnings));
 }
