@@ -1,6 +1,7 @@
 //! Pooled endpoints (`router` T400 to T403).
 
 mod fixture;
+mod forwarding;
 mod limits;
 mod logins;
 mod settings;
@@ -197,6 +198,21 @@ mod full {
     fn with_each_pgbouncer(test: fn(&fixture::Fixture) -> Result<()>) -> Result<()> {
         let run = |release| fixture::Fixture::start(release)?.iter().try_for_each(test);
         tests::pgbouncers().into_iter().try_for_each(run)
+    }
+
+    #[test]
+    fn a_reload_that_the_server_does_not_show_blocks_logins() -> Result<()> {
+        with_each_pgbouncer(logins::a_hidden_reload_blocks_logins)
+    }
+
+    #[test]
+    fn forwarded_writes_never_escape_the_writers_rules() -> Result<()> {
+        with_each_pgbouncer(forwarding::the_writer_is_followed_or_logins_stop)
+    }
+
+    #[test]
+    fn pgbouncer_survives_new_tls_settings_while_it_logs_in() -> Result<()> {
+        with_each_pgbouncer(settings::reloads_during_server_logins_disconnect_nobody)
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What a router knows of its volume's servers, told to all sessions; and the thread that learns it from the
 //! control plane. Without one the last that was heard stays true: sessions find out who answers.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub struct Known {
     /// The addresses of the replicas that are left behind. Apart, because every session on a replica waits for it.
     left_behind: watch::Sender<Vec<String>>,
     told: Mutex<Told>,
+    /// This region's control plane has lost contact with the primary region's.
+    pub(crate) is_primary_silent: AtomicBool,
 }
 
 #[derive(Debug, Default)]

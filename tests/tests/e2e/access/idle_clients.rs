@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::client::{Session, Statement};
+use super::client::{Outcome, Session, Statement};
 use super::plan::Round;
 use super::servers::Servers;
 use super::site::{Kind, Way};
@@ -50,7 +50,7 @@ impl IdleClients {
             if !role.is_some_and(|role| role.id == *role_id && role.can_login) {
                 let outcome = session.run(Statement::Read, WATCH_FOR);
                 ensure!(
-                    !outcome.is_admitted(),
+                    !matches!(outcome, Outcome::Admitted { .. } | Outcome::Misidentified(_)),
                     "{way} still serves {:?}, whose role has lost its login or its name",
                     session.login
                 );

@@ -4,18 +4,34 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use postgres::{Client, NoTls};
-use tests::Cluster;
 use tests::cluster::endpoints::Endpoint;
+use tests::cluster::open_to_everyone;
 use tests::cluster::pgbouncer::PgBouncer;
 use tests::cluster::systemd::eventually;
+use tests::{Cluster, Options};
 
 pub const CONNECTIONS: usize = 4;
 
 pub struct Fixture {
+    pub release: PgBouncer,
     pub cluster: Cluster,
     pub direct: Endpoint,
     pub pooled: Endpoint,
     pub pgdata: PathBuf,
+}
+
+/// Options for a PgBouncer whose freed memory is overwritten, so that using it does not go unnoticed.
+fn with_poisoned_memory(release: PgBouncer, arguments: &[&str]) -> Result<Options> {
+    let programs = tempfile::tempdir()?;
+    let script = programs.path().join("pgbouncer");
+    let tunables = "GLIBC_TUNABLES=glibc.malloc.perturb=165:glibc.malloc.tcache_count=0";
+    std::fs::write(
+        &script,
+        format!("#!/bin/sh\n{tunables} exec '{}' \"$@\"\n", release.program().display()),
+    )?;
+    [programs.path(), &script].into_iter().try_for_each(open_to_everyone)?;
+    let environment = vec![("SIXFOLD_PGBOUNCER".to_owned(), script.display().to_string())];
+    Ok(Options { environment, programs: Some(programs.into()), ..Options::with(arguments) })
 }
 
 impl Fixture {
@@ -25,13 +41,13 @@ impl Fixture {
             return Ok(None);
         }
         let sizes = ["--set=max_connections=14", "--set=superuser_reserved_connections=5"];
-        let cluster = Cluster::up(release.options(&sizes))?;
+        let cluster = Cluster::up(with_poisoned_memory(release, &sizes)?)?;
         cluster
             .run(&format!("cluster modify main --pooler on --pooler-connections {CONNECTIONS}"))?;
         let direct = cluster.endpoint("main", "writer")?;
         let pooled = cluster.endpoint("main", "pooled-writer")?;
         let pgdata = direct.sql("show data_directory")?.into();
-        Ok(Some(Fixture { cluster, direct, pooled, pgdata }))
+        Ok(Some(Fixture { release, cluster, direct, pooled, pgdata }))
     }
 
     /// A pooled session that has run a statement.

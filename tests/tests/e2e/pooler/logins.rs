@@ -13,7 +13,7 @@ use tests::cluster::systemd::eventually;
 use super::fixture::Fixture;
 
 /// The manual's promise: a login that begins so long after a change is judged by it.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(2);
+pub const FOLLOWS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whoever could use PgBouncer's way to the server would have the router's address.
 pub fn the_private_port_takes_no_clients(pooler: &Fixture) -> Result<()> {
@@ -57,7 +57,7 @@ pub fn early_queries_cannot_read_verifiers(pooler: &Fixture) -> Result<()> {
 }
 
 /// Puts a line before the server's rules without a reload, and returns a function that restores and reloads them.
-fn prepend_rule<'a>(
+pub fn prepend_rule<'a>(
     pooler: &'a Fixture,
     line: &str,
 ) -> Result<impl FnOnce() -> Result<()> + use<'a>> {
@@ -70,7 +70,7 @@ fn prepend_rule<'a>(
     })
 }
 
-fn reload(pooler: &Fixture) -> Result<()> {
+pub fn reload(pooler: &Fixture) -> Result<()> {
     let before = pooler.direct.sql("select pg_conf_load_time(), pg_reload_conf()")?;
     pooler.wait_until(&format!("pg_conf_load_time() > '{before}'"))
 }
@@ -96,6 +96,22 @@ pub fn unreadable_rules_stop_only_new_logins(pooler: &Fixture) -> Result<()> {
     })?;
     earlier.batch_execute("select")?;
     pooler.wait_for_no_warning()
+}
+
+/// With a mistake in the settings, the server takes new rules without showing that it has reloaded.
+pub fn a_hidden_reload_blocks_logins(pooler: &Fixture) -> Result<()> {
+    let path = pooler.pgdata.join("postgresql.conf");
+    let settings = fs::read_to_string(&path)?;
+    let mut admin = pooler.direct.connect()?;
+    fs::write(&path, format!("{settings}\nwrok_mem = 1\n"))?;
+    let restore = prepend_rule(pooler, "hostnossl template1 all all reject")?;
+    admin.batch_execute("select pg_reload_conf()")?;
+    pooler.wait_for_warning("logins_blocked", "pg_file_settings")?;
+    fs::write(&path, settings)?;
+    std::thread::sleep(FOLLOWS_WITHIN);
+    ensure!(pooler.direct.config().dbname("template1").connect(NoTls).is_err());
+    ensure!(pooler.session("postgres", "template1").is_err(), "the old rules are back");
+    restore()
 }
 
 pub fn an_unsupported_rule_rejects_and_is_shown(pooler: &Fixture) -> Result<()> {
@@ -132,14 +148,23 @@ pub fn a_session_keeps_no_right_that_its_role_has_lost(pooler: &Fixture) -> Resu
 }
 
 pub fn the_first_client_after_an_unlock_is_served(pooler: &Fixture) -> Result<()> {
-    pooler.direct.sql("create role seasonal login")?;
+    pooler.direct.sql("create role seasonal login; create role slow login connection limit 1")?;
     let mut earlier = eventually(|| pooler.session("seasonal", "postgres"))?;
+    // Another role's login waits all the while. With 1.18, the locked role's client would then wait as long.
+    let [mut holder, mut queued] =
+        [pooler.session("slow", "postgres")?, pooler.session("slow", "postgres")?];
+    if pooler.release == tests::PgBouncer::V1_24 {
+        holder.batch_execute("begin")?;
+    }
+    let queued = std::thread::spawn(move || queued.batch_execute("select"));
     pooler.direct.sql("alter role seasonal nologin")?;
     pooler.wait_until("not exists (select from pg_stat_activity where usename = 'seasonal')")?;
     ensure!(earlier.batch_execute("select").is_err());
     pooler.direct.sql("alter role seasonal login")?;
     std::thread::sleep(FOLLOWS_WITHIN);
-    pooler.session("seasonal", "postgres").map(drop)
+    pooler.session("seasonal", "postgres")?;
+    holder.batch_execute("commit")?;
+    Ok(queued.join().expect("no panic")?)
 }
 
 pub fn a_login_trigger_is_not_bypassed(pooler: &Fixture) -> Result<()> {

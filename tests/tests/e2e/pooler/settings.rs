@@ -16,6 +16,7 @@ pub fn a_key_with_a_passphrase_is_served(pooler: &Fixture) -> Result<()> {
     }
     let pgdata = std::path::PathBuf::from(pooler.direct.sql("show data_directory")?);
     let mut earlier = pooler.session("postgres", "postgres")?;
+    let backend = pooler.pooled.sql("select pg_backend_pid()")?;
     let script = "openssl req -x509 -newkey rsa:2048 -passout pass:phrase -subj /CN=own -keyout own.key -out own.crt \
         && chown --reference=. own.key own.crt";
     let made = Command::new("sh").args(["-c", script]).current_dir(&pgdata).output()?;
@@ -36,7 +37,42 @@ pub fn a_key_with_a_passphrase_is_served(pooler: &Fixture) -> Result<()> {
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     })?;
+    ensure!(
+        pooler.pooled.sql("select pg_backend_pid()")? != backend,
+        "TLS was loaded without a reconnect"
+    );
     Ok(earlier.batch_execute("select")?)
+}
+
+/// PgBouncer frees its TLS settings when it loads new ones, although a handshake with the server may still need them.
+pub fn reloads_during_server_logins_disconnect_nobody(pooler: &Fixture) -> Result<()> {
+    let mut bystander = pooler.session("postgres", "template1")?;
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for ciphers in ["HIGH", "HIGH:MEDIUM"].repeat(15) {
+                pooler.direct.sql(&format!("alter system set ssl_ciphers = '{ciphers}'"))?;
+                super::logins::reload(pooler)?;
+                std::thread::sleep(std::time::Duration::from_secs(1));
+            }
+            anyhow::Ok(())
+        });
+        let log_in = || {
+            while !changes.is_finished() {
+                // Leaving within a transaction ends the server connection. A login during the change itself may be refused.
+                pooler
+                    .session("postgres", "postgres")
+                    .map(|mut session| session.batch_execute("begin"))
+                    .ok();
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(log_in);
+            }
+        });
+        changes.join().expect("no panic")
+    })?;
+    Ok(bystander.batch_execute("select")?)
 }
 
 /// Returns when the router has confirmed it.

@@ -85,6 +85,14 @@ impl Accounts {
                 || self.attributes(&pool.role).is_some_and(|role| role.is_superuser))
     }
 
+    /// Whether these accounts admit the pool's clients as the same role and with the same password as `other`.
+    pub fn confirms(&self, other: &Accounts, pool: &PoolName) -> bool {
+        let both = self.role(&pool.role).zip(other.role(&pool.role));
+        both.is_some_and(|(own, others)| own.verifier == others.verifier)
+            && !other.is_revoked_by(self, &pool.role)
+            && self.may_connect(pool)
+    }
+
     /// Whether a role's server connections must end now that `newer` holds. They remember that they logged in as a superuser.
     pub fn is_revoked_by(&self, newer: &Accounts, role: &str) -> bool {
         let Some(old) = self.role(role) else { return false };

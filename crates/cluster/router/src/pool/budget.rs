@@ -28,7 +28,7 @@ pub(super) enum State {
     Granted,
     /// It must end now. If it was granted, it counts until its backend has ended.
     Ended,
-    /// It was waiting, and must make way for a cancel request.
+    /// It was waiting, and must make way for a cancel request or a reconnect.
     Withdrawn,
 }
 

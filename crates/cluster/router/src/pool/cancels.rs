@@ -1,4 +1,4 @@
-//! Gets cancel requests through PgBouncer without harm to its other clients (rule `cancels-harm-nobody`).
+//! Gets cancel requests through PgBouncer without harm to its other clients (rule `cancels-withdraw-logins`).
 //!
 //! PgBouncer opens one connection at a time for each pool, and needs a new one for each cancel request. So a login that waits for
 //! the budget has to make way. Closing it would count as a failed login, and PgBouncer would disconnect the pool's clients the next
@@ -23,6 +23,20 @@ pub(super) fn make_way(gate: &Gate, bouncer: &mut PgBouncer, pools: &[Look]) -> 
         // Otherwise PgBouncer would tell the pool's new clients the parameters of the withdrawn login.
         let how = if bouncer.has_parameters(name)? { State::Withdrawn } else { State::Ended };
         lock(&gate.budget).stop_waiting(gate.endpoint, name, how);
+    }
+    Ok(())
+}
+
+/// Withdraws every waiting login that can be, so that a reconnect need not wait for them.
+pub(super) fn withdraw_all(
+    gate: &Gate,
+    bouncer: &mut PgBouncer,
+    pools: &[Look],
+) -> anyhow::Result<()> {
+    for Look { name, .. } in pools.iter().filter(|pool| pool.logins > 0 && pool.busy > 0) {
+        if bouncer.has_parameters(name)? {
+            lock(&gate.budget).stop_waiting(gate.endpoint, name, State::Withdrawn);
+        }
     }
     Ok(())
 }

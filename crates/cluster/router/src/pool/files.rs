@@ -39,11 +39,6 @@ pub(super) struct Fixed {
     pub paths: [String; FILES],
 }
 
-/// Whether loading the TLS settings replaces all server connections, and ends the server logins that are under way.
-pub(super) fn tls_reconnects(version: Version) -> bool {
-    version < (1, 24)
-}
-
 /// What takes a reload to change.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Configuration {
@@ -165,7 +160,9 @@ fn settings(fixed: &Fixed, wanted: &Configuration, tuning: Tuning, reloads: u64)
     let mut set = |name: &str, value: &dyn std::fmt::Display| {
         writeln!(text, "{name} = {value}").expect("a string")
     };
-    set("listen_addr", &listen.ip());
+    // Its IPv6 sockets take no IPv4 clients, as those of the other endpoints do.
+    let is_everywhere = listen.is_ipv6() && listen.ip().is_unspecified();
+    set("listen_addr", &if is_everywhere { "*".to_owned() } else { listen.ip().to_string() });
     set("listen_port", &listen.port());
     set("listen_backlog", &4096);
     set("unix_socket_dir", &format!("@{sockets}"));
@@ -182,9 +179,12 @@ fn settings(fixed: &Fixed, wanted: &Configuration, tuning: Tuning, reloads: u64)
     }
     set("server_tls_sslmode", &"prefer");
     // New rules cannot wait for a good moment to reconnect. With a bad value here, a reload takes them and leaves TLS alone.
-    if reloads > 0 && tls_reconnects(fixed.version) {
+    if reloads > 0 {
         set("server_tls_protocols", &"not_reloaded_on_purpose");
     }
+    // Loading TLS must end the server logins under way, which would go on with freed settings and crash PgBouncer. From 1.24 on it
+    // does so only if a setting for servers has changed, so this excludes another unknown cipher each time.
+    set("server_tls_ciphers", &format!("HIGH:MEDIUM:!aNULL:!reload{reloads}"));
     set("server_connect_timeout", &HOLD_FOR.as_secs());
     set("server_login_retry", &0.05);
     set("client_login_timeout", &wanted.login_seconds);

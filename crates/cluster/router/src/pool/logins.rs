@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::accounts::Accounts;
 use super::daemons::Reading;
 use super::files::{self, Configuration, Tuning, Version};
-use super::intersection::intersect;
+use super::forwarding::restrict;
 use super::lookup::Directory;
 use super::process::{PgBouncer, Program};
 use super::reload::Loaded;
@@ -54,17 +54,10 @@ impl Inputs {
     /// The server's rules, less the clients whose forwarded writes the writer would refuse.
     fn access(&self) -> anyhow::Result<Arc<Access>> {
         let own = &self.reading.access;
-        let Some(Reading { access: writers, .. }) = &self.writers else {
-            return Ok(Arc::clone(own));
-        };
-        if let Some(problem) = &writers.problem {
-            anyhow::bail!("on the writer to which writes are forwarded, {problem}");
+        match &self.writers {
+            Some(writers) => restrict(own, &writers.access).map(Arc::new),
+            None => Ok(Arc::clone(own)),
         }
-        Ok(Arc::new(Access {
-            rules: intersect(&own.rules, &writers.rules)?,
-            requires_tls: own.requires_tls || writers.requires_tls,
-            ..Access::clone(own)
-        }))
     }
 }
 
@@ -72,6 +65,7 @@ impl Inputs {
 struct Policy {
     inputs: Inputs,
     accounts: Arc<Accounts>,
+    writers_accounts: Option<Arc<Accounts>>,
     configuration: Result<Configuration, String>,
     unsupported: Vec<String>,
 }
@@ -86,8 +80,12 @@ impl Policy {
         });
         let configuration = configuration.map_err(|error| format!("{error:#}"));
         let accounts = Arc::new(Accounts::new(access, &mut unsupported));
+        let writers_accounts = inputs
+            .writers
+            .as_ref()
+            .map(|reading| Arc::new(Accounts::new(&reading.access, &mut Vec::new())));
         unsupported.dedup();
-        Policy { inputs: inputs.clone(), accounts, configuration, unsupported }
+        Policy { inputs: inputs.clone(), accounts, writers_accounts, configuration, unsupported }
     }
 
     /// The configuration, or why the server's is not known.
@@ -100,6 +98,8 @@ pub(super) struct Logins {
     policy: Policy,
     loaded: Loaded,
     revocations: Revocations,
+    /// A replica's rules from before writes were forwarded, until they have been compared with the writer's.
+    before_forwarding: Option<Arc<Access>>,
 }
 
 impl Logins {
@@ -116,11 +116,25 @@ impl Logins {
         let bouncer = PgBouncer::start(&program, listen, servers, lookup_query, &configuration)?;
         tracing::info!(address = %listen, pid = bouncer.pid(), "pooler started");
         let loaded = Loaded::at_start(&configuration, &inputs.reading.access.session_stamp);
-        Ok((bouncer, Logins { policy, loaded, revocations: Revocations::default() }))
+        Ok((
+            bouncer,
+            Logins { policy, loaded, revocations: Revocations::default(), before_forwarding: None },
+        ))
     }
 
     pub fn accounts(&self) -> Arc<Accounts> {
         Arc::clone(&self.policy.accounts)
+    }
+
+    /// Whether write forwarding has begun, and the writer might refuse some of the clients that are connected.
+    pub fn has_unfit_clients(&self, inputs: &Inputs, source: &Source) -> bool {
+        let (Some(own), Some(_)) = (&self.before_forwarding, &source.forwarding_target) else {
+            return false;
+        };
+        match &inputs.writers {
+            Some(writers) => !restrict(own, &writers.access).is_ok_and(|both| both == **own),
+            None => source.failure.is_some(),
+        }
     }
 
     /// Returns the pools, and the roles whose server connections the caller must end before it calls [`Logins::publish`].
@@ -130,7 +144,7 @@ impl Logins {
         inputs: &Inputs,
         directory: &watch::Sender<Directory>,
     ) -> anyhow::Result<(Vec<Look>, BTreeSet<String>)> {
-        let before = self.accounts();
+        let (before, writers_before) = (self.accounts(), self.policy.writers_accounts.clone());
         if inputs.version() != self.policy.inputs.version() {
             directory.send_modify(|directory| directory.current_at = None);
             let policy = Policy::new(bouncer.version(), inputs);
@@ -150,16 +164,28 @@ impl Logins {
             self.revocations.observe(&bouncer.pools()?, &before);
         }
         let roles = pools.iter().map(|pool| &pool.name.role);
-        revoked.extend(
-            roles.filter(|role| before.is_revoked_by(&self.policy.accounts, role)).cloned(),
-        );
+        let at_writer = writers_before.as_ref().zip(self.policy.writers_accounts.as_ref());
+        for (old, new) in at_writer.into_iter().chain([(&before, &self.policy.accounts)]) {
+            revoked.extend(roles.clone().filter(|role| old.is_revoked_by(new, role)).cloned());
+        }
         Ok((pools, revoked))
     }
 
-    pub fn publish(&self, inputs: &Inputs, source: &Source, directory: &watch::Sender<Directory>) {
+    pub fn publish(
+        &mut self,
+        inputs: &Inputs,
+        source: &Source,
+        directory: &watch::Sender<Directory>,
+    ) {
+        if source.forwarding_target.is_none() && !source.is_from_writer {
+            self.before_forwarding = Some(Arc::clone(&inputs.reading.access));
+        } else if inputs.writers.is_some() {
+            self.before_forwarding = None;
+        }
         let is_loaded = self.policy.wanted().is_ok_and(|wanted| self.loaded.admits_as(wanted));
         directory.send_replace(Directory {
             accounts: self.accounts(),
+            writers_accounts: self.policy.writers_accounts.clone(),
             current_at: source.current_at().filter(|_| is_loaded),
             barred: self.revocations.barred(&self.policy.accounts),
             reused: self.revocations.reused(&self.policy.accounts),

@@ -38,6 +38,8 @@ const UNKNOWN_DATABASE_IDLE: Duration = Duration::from_secs(1);
 #[derive(Clone, Default)]
 pub(super) struct Directory {
     pub accounts: Arc<Accounts>,
+    /// Those of the writer to which writes are forwarded. It may be far ahead.
+    pub writers_accounts: Option<Arc<Accounts>>,
     /// The accounts and PgBouncer's rules have every change that was in force at this time.
     pub current_at: Option<Instant>,
     /// The pools that must get no new client, although their role may log in.
@@ -57,6 +59,10 @@ impl Directory {
     /// Unless its pool is barred, a client for a database that it may not use gets the server's own error.
     fn row(&self, key: &hmac::Key, pool: &PoolName) -> Vec<String> {
         let is_open = is_representable(&pool.database)
+            && self
+                .writers_accounts
+                .as_ref()
+                .is_none_or(|writers| writers.confirms(&self.accounts, pool))
             && !self.barred.contains(pool)
             && !self.reused.contains(&pool.role);
         let account = self.accounts.role(&pool.role).filter(|_| is_open);
@@ -175,4 +181,30 @@ pub(super) async fn read_startup(stream: &TcpStream) -> io::Result<()> {
 fn bound_name(bind: &[u8]) -> Option<String> {
     let name = (*columns(bind.get(4..)?)?.first()?)?;
     Some(String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::pool_access::Access;
+
+    use super::*;
+
+    #[test]
+    fn a_lagging_replica_admits_no_role_that_has_changed_on_the_writer() {
+        let accounts = |name: &str, digit: &str| {
+            let roles = vec![(name.to_owned(), format!("md5{}", digit.repeat(32)))];
+            Arc::new(Accounts::new(&Access { roles, ..Access::default() }, &mut Vec::new()))
+        };
+        let user = |writers| {
+            let directory = Directory {
+                accounts: accounts("ann", "1"),
+                writers_accounts: Some(writers),
+                ..Directory::default()
+            };
+            let pool = PoolName { database: "shop".to_owned(), role: "ann".to_owned() };
+            directory.row(&hmac::Key::new(hmac::HMAC_SHA256, b"key"), &pool).remove(0)
+        };
+        let writers = [accounts("ann", "1"), accounts("ann", "2"), accounts("bob", "1")];
+        assert_eq!(writers.map(user), ["ann", REFUSED_USER, REFUSED_USER]);
+    }
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -44,7 +44,11 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok(); // it may have ended
+        if let Ok(status) = self.0.kill().and_then(|()| self.0.wait())
+            && status.signal() != Some(Signal::KILL.as_raw())
+        {
+            tracing::warn!(pid = self.0.id(), %status, "PgBouncer has ended by itself");
+        }
     }
 }
 
@@ -184,6 +188,10 @@ impl PgBouncer {
         self.fixed.version
     }
 
+    pub fn may_open_connections(&self) -> bool {
+        self.tuning.pool_size > 0
+    }
+
     pub fn pools(&mut self) -> anyhow::Result<Vec<Look>> {
         Ok(self.console.run("SHOW POOLS")?.iter().filter_map(look).collect())
     }
@@ -257,19 +265,20 @@ impl PgBouncer {
         Ok(())
     }
 
-    /// Has it read new files, and checks that it has: before 1.25, `RELOAD` always reports success.
+    /// Has it read new files, and checks that it has.
     pub fn reload(&mut self, wanted: &Configuration) -> anyhow::Result<()> {
         const FAILED: &str = "PgBouncer cannot load the new rules; the router's log has the reason";
         self.reloads += 1;
         write(&self.files, files::contents(&self.fixed, wanted, self.tuning, self.reloads))?;
-        self.console.run("RELOAD").context(FAILED)?;
+        // Before 1.25 this always reports success, and from then on it complains of the TLS settings that are held back.
+        self.console.run("RELOAD").ok();
         let settings = Console::connect(&self.fixed).context(FAILED)?.run("SHOW CONFIG")?;
         let marker = settings.iter().find(|row| row.get("key").is_some_and(|key| key == MARKER));
         ensure!(marker.and_then(|row| row.get("value")) == Some(&self.reloads.to_string()), FAILED);
         Ok(())
     }
 
-    /// Applies the TLS settings of the last reload. Setting any of them does that, and reports a failure.
+    /// Applies the TLS settings of the last reload, and replaces all server connections. Setting any of them does that, and reports a failure.
     pub fn load_tls(&mut self) -> anyhow::Result<()> {
         ensure!(
             self.console.run("SET server_tls_protocols = 'secure'").is_ok(),

@@ -1,12 +1,12 @@
 //! Brings a running PgBouncer up to date with the server's rules, its TLS settings and its sessions' defaults.
 //!
-//! Rules are loaded at once. The rest may need the server connections to be replaced, which ends every server login that is under
+//! Rules are loaded at once. The rest needs the server connections to be replaced, which ends every server login that is under
 //! way. PgBouncer takes that for a failure, and refuses the pool's clients until a login succeeds. So it waits for a moment without
 //! logins, and brings one about by opening no further connections for a short time.
 
 use std::time::{Duration, Instant};
 
-use super::files::{Configuration, Tls, Tuning, tls_reconnects};
+use super::files::{Configuration, Tls, Tuning};
 use super::process::PgBouncer;
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -66,7 +66,7 @@ impl Loaded {
         self.files = Some(wanted.clone());
         if self.tls == wanted.tls {
             self.failure = None;
-        } else if self.failure.is_some() || !tls_reconnects(bouncer.version()) {
+        } else if self.failure.is_some() {
             self.load_tls(bouncer);
         }
     }

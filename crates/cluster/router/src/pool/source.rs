@@ -8,7 +8,7 @@ use registry::pool_access::Access;
 use registry::{Endpoints, ServerAt};
 
 use super::daemons::{Daemons, Reading};
-use super::forwarding::ForwardingTarget;
+use super::forwarding::{ForwardingTarget, Writer};
 use super::lookup::AGE_MAX;
 use crate::routes::{Wish, choose, has_remote_writer};
 
@@ -26,6 +26,7 @@ pub(super) struct Source {
     /// Since when there has been one. What has failed before says nothing about a server that has just become ready.
     available_since: Option<Instant>,
     pub reading: Option<Reading>,
+    pub is_from_writer: bool,
     /// In a secondary region, what one of its own servers has said. Clients expect this region's certificate.
     pub local: Option<(u64, Arc<Access>)>,
     pub forwarding_target: Option<ForwardingTarget>,
@@ -70,6 +71,8 @@ impl Source {
         let reading = daemons.reading(address, needed_since(daemons.changed_at(), last_login));
         if reading.as_ref().map(|new| new.at) > self.reading.as_ref().map(|old| old.at) {
             self.reading = reading;
+            self.is_from_writer =
+                servers.writer.as_ref().is_some_and(|writer| writer.address == *address);
         }
         let failure = daemons
             .failure(address)
@@ -83,29 +86,29 @@ impl Source {
         }
     }
 
-    /// Comes after each [`Source::update`].
+    /// Comes after each [`Source::update`]. `writer` is absent unless writes are forwarded.
     pub fn follow_forwarding(
         &mut self,
         daemons: &Daemons,
-        forwards: bool,
-        writer: Option<&ServerAt>,
+        writer: Option<&Writer>,
         last_login: Option<Instant>,
     ) {
-        if !forwards {
+        let Some(writer) = writer else {
             self.forwarding_target = None;
             return;
-        }
+        };
         let target = self.forwarding_target.get_or_insert_default();
         target.update(daemons, writer, needed_since(daemons.changed_at(), last_login));
         if target.is_outdated {
             self.warning = Some(OUTDATED_PRIMARY.to_owned());
         }
-        if target.is_unreadable()
-            && self.available_since.is_some_and(|since| since.elapsed() > FAILING_FOR)
+        if let Some(((why, since), available_since)) =
+            target.failure.as_ref().zip(self.available_since)
+            && available_since.max(*since).elapsed() > FAILING_FOR
         {
-            self.failure.get_or_insert_with(|| {
-                "cannot read the rules of the writer to which writes are forwarded; check that its metrics port is reachable, or turn write forwarding off".to_owned()
-            });
+            self.failure.get_or_insert(format!(
+                "cannot read the rules of the writer to which writes are forwarded: {why}"
+            ));
         }
     }
 

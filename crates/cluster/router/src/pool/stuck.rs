@@ -4,6 +4,7 @@
 //! between a failure and the next try.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use registry::pooling::Usage;
 
@@ -37,13 +38,15 @@ impl Look {
 pub(super) struct Stuck {
     /// How often each pool that has had no connection since was seen between two logins.
     failures: BTreeMap<PoolName, u32>,
+    /// Since when each pool's queue has begun with a client that is logging in. PgBouncer shows no waiting time for those.
+    logging_in_since: BTreeMap<PoolName, Instant>,
     /// The longest wait in the other pools.
     others_ms: u32,
 }
 
 impl Stuck {
-    pub fn observe(&mut self, pools: &[Look]) {
-        let before = std::mem::take(self).failures;
+    pub fn observe(&mut self, pools: &[Look], now: Instant) {
+        let Stuck { failures: before, logging_in_since, .. } = std::mem::take(self);
         for Look { name, usage, logins, .. } in pools {
             let has_no_server = usage.waiting > 0 && usage.servers == *logins;
             let count = if has_no_server {
@@ -51,8 +54,14 @@ impl Stuck {
             } else {
                 0
             };
+            let mut wait_ms = usage.wait_ms;
+            if usage.waiting > 0 && wait_ms == 0 {
+                let since = logging_in_since.get(name).copied().unwrap_or(now);
+                self.logging_in_since.insert(name.clone(), since);
+                wait_ms = u32::try_from((now - since).as_millis()).unwrap_or(u32::MAX);
+            }
             if count < FAILURES_MIN {
-                self.others_ms = self.others_ms.max(usage.wait_ms);
+                self.others_ms = self.others_ms.max(wait_ms);
             }
             self.failures.extend((count > 0).then(|| (name.clone(), count)));
         }
@@ -82,11 +91,20 @@ mod tests {
         let mut stuck = Stuck::default();
         let mut after = |times, (servers, logins)| {
             (0..times).for_each(|_| {
-                stuck.observe(&[look("a", servers, logins, 60_000), look("busy", 3, 0, 7_500)])
+                stuck.observe(
+                    &[look("a", servers, logins, 60_000), look("busy", 3, 0, 7_500)],
+                    Instant::now(),
+                )
             });
             stuck.timeout_seconds()
         };
         assert_eq!([after(3, (0, 0)), after(100, (1, 1))], [None, None]);
         assert_eq!([after(1, (0, 0)), after(1, (1, 0)), after(3, (0, 0))], [Some(9), None, None]);
+
+        let begun = Instant::now();
+        for now in [begun, begun + std::time::Duration::from_secs(30)] {
+            stuck.observe(&[look("a", 0, 0, 60_000), look("logging in", 3, 1, 0)], now);
+        }
+        assert_eq!(stuck.timeout_seconds(), Some(32));
     }
 }

@@ -15,6 +15,7 @@ use super::budget::{Advice, Share};
 use super::cancels;
 use super::daemons::Daemons;
 use super::files::{self, Tuning};
+use super::forwarding::Writer;
 use super::gate::Gate;
 use super::logins::{Inputs, Logins};
 use super::lookup::Directory;
@@ -166,6 +167,8 @@ impl Supervisor {
         let writer = primary.servers().borrow().writer.clone();
         let writer =
             writer.or_else(|| servers.writer.clone().filter(|_| !has_remote_writer(&servers)));
+        let writer =
+            Writer { server: writer, is_region_silent: primary.is_primary_silent.load(SeqCst) };
         let daemons = primary.global_daemon().into_iter().chain(wanted.daemons.clone());
         self.daemons.follow(&daemons.collect(), replicas_only);
         if replicas_only {
@@ -173,7 +176,7 @@ impl Supervisor {
         }
         let last_login = *lock(&self.gate.last_login);
         self.source.update(&self.daemons, &servers, &self.site.wish, last_login);
-        self.source.follow_forwarding(&self.daemons, forwards, writer.as_ref(), last_login);
+        self.source.follow_forwarding(&self.daemons, forwards.then_some(&writer), last_login);
         Some(servers)
     }
 
@@ -200,6 +203,14 @@ impl Supervisor {
             };
         };
         let inputs = Inputs::new(&wanted.settings, &reading, &self.source);
+        if self
+            .running
+            .take_if(|(_, logins)| logins.has_unfit_clients(&inputs, &self.source))
+            .is_some()
+        {
+            self.directory.send_modify(|directory| directory.current_at = None);
+            tracing::warn!(address = %self.site.listen, "disconnected the pooled clients, who must now pass the writer's rules too");
+        }
         let (mut bouncer, mut logins) = match self.running.take() {
             Some(running) => running,
             None => Logins::start(
@@ -211,7 +222,9 @@ impl Supervisor {
         };
         cancels::finish(&self.gate, &mut bouncer)?;
         let (mut pools, revoked) = logins.update(&mut bouncer, &inputs, &self.directory)?;
-        self.stuck.observe(&pools);
+        if bouncer.may_open_connections() {
+            self.stuck.observe(&pools, Instant::now());
+        }
         pools.retain(|pool| pool.name.role != LOOKUP_USER);
         lock(&self.gate.budget)
             .end_if(self.site.listen, |connection| revoked.contains(&connection.pool.role));
@@ -246,7 +259,9 @@ impl Supervisor {
         // Logins that wait for the budget are under way too, and only go on when other connections close.
         let quiet = Tuning { recycles: advice.waiting > 0, ..tuning };
         let is_kept_quiet = logins.reconnect_if_due(&mut bouncer, is_settled, quiet)?;
-        if !is_kept_quiet {
+        if is_kept_quiet {
+            cancels::withdraw_all(&self.gate, &mut bouncer, &pools)?;
+        } else {
             bouncer.tune(tuning)?;
         }
         if is_kept_quiet || tuning.recycles {

@@ -16,9 +16,10 @@ use super::rule_files::{ChangeTimes, RuleFiles};
 use super::tokens::Field;
 
 const RULES: &str = "SELECT coalesce(json_agg(rule), '[]') FROM pg_hba_file_rules rule";
-/// With such an error, a reload takes the new rules and leaves `pg_conf_load_time()` as it was.
-const HAS_BAD_SETTINGS: &str =
-    "SELECT to_json(EXISTS (SELECT FROM pg_file_settings WHERE error IS NOT NULL))";
+/// With an error in the settings, a reload takes the new rules and leaves `pg_conf_load_time()` as it was. A file that has been
+/// edited may have had one.
+const MAY_HIDE_A_RELOAD: &str = "SELECT to_json(EXISTS (SELECT FROM pg_file_settings
+    WHERE error IS NOT NULL OR (pg_stat_file(sourcefile, true)).change > pg_conf_load_time()))";
 
 /// A rule for TCP as it is written.
 #[derive(Clone, Debug, Default)]
@@ -76,12 +77,12 @@ impl LoadedRules {
         let has_reloaded = std::mem::replace(&mut self.reloaded, reloaded) != reloaded;
         self.rules.take_if(|_| has_reloaded);
         if let Some(rules) = &self.rules {
-            ensure!(
-                RuleFiles::read(path).is_ok_and(|files| files.changed == self.files)
-                    || !query_json::<bool>(client, HAS_BAD_SETTINGS, &[])?,
-                "pg_hba.conf has changed, and the server may not have loaded it; correct the errors in pg_file_settings, and run SELECT pg_reload_conf()"
-            );
-            return Ok(rules.clone());
+            if RuleFiles::read(path).is_ok_and(|files| files.changed == self.files)
+                || !query_json::<bool>(client, MAY_HIDE_A_RELOAD, &[])?
+            {
+                return Ok(rules.clone());
+            }
+            self.rules = None;
         }
         let rows: Vec<Row> = query_json(client, RULES, &[])?;
         ensure!(
@@ -95,19 +96,22 @@ impl LoadedRules {
                 row.origin()
             );
         }
-        let files = RuleFiles::read(path)?;
+        let mut files = RuleFiles::read(path)?;
+        let present = files.changed.clone();
+        files.note_removals(&self.files);
         // This needs no clock, so a reload also helps after the clock was set back.
         let is_unchanged = std::mem::replace(&mut self.files, files.changed.clone()) == self.files;
         if !(has_reloaded && is_unchanged)
             && let Some((newer, _)) = files.changed.iter().find(|(_, changed)| **changed > reloaded)
         {
             bail!(
-                "{} has changed since the server loaded it; run SELECT pg_reload_conf()",
+                "{} has changed since the server loaded it; correct any errors in pg_file_settings, and run SELECT pg_reload_conf()",
                 newer.display()
             );
         }
         let rows = rows.into_iter().filter(|row| row.r#type.as_deref() != Some("local"));
         let rules = rows.map(|row| row.with_quotes(path, &files)).collect::<anyhow::Result<_>>()?;
+        self.files = present;
         Ok(self.rules.insert(rules).clone())
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct RuleFiles {
     pub changed: ChangeTimes,
     /// By file and line, with each `@file` replaced by its content.
     lines: BTreeMap<(PathBuf, usize), Vec<Field>>,
+    /// The optional files that do not exist.
+    absent: Vec<PathBuf>,
     bytes: u64,
 }
 
@@ -29,6 +31,14 @@ impl RuleFiles {
         let mut files = RuleFiles::default();
         files.add_rules(path, 0)?;
         Ok(files)
+    }
+
+    /// Counts an optional file that was there `before` as changed when its directory last was.
+    pub fn note_removals(&mut self, before: &ChangeTimes) {
+        for path in self.absent.iter().filter(|path| before.contains_key(*path)) {
+            let directory = path.ancestors().find_map(|above| above.metadata().ok());
+            self.changed.insert(path.clone(), directory.as_ref().map_or(i64::MAX, change_time));
+        }
     }
 
     pub fn line(&self, path: &Path, number: usize) -> Option<&[Field]> {
@@ -58,6 +68,10 @@ impl RuleFiles {
         Ok(match directive {
             "include" => vec![named],
             "include_if_exists" if named.exists() => vec![named],
+            "include_if_exists" => {
+                self.absent.push(named);
+                Vec::new()
+            }
             "include_dir" => {
                 self.note_change(&named)?;
                 let paths = fs::read_dir(&named)?.map(|entry| Ok(entry?.path()));
@@ -102,9 +116,17 @@ impl RuleFiles {
     /// Returns the size.
     fn note_change(&mut self, path: &Path) -> anyhow::Result<u64> {
         let file = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
-        self.changed.insert(path.to_owned(), file.ctime() * 1_000_000 + file.ctime_nsec() / 1000);
+        // A link may have been turned to an older file.
+        self.changed.insert(
+            path.to_owned(),
+            change_time(&file).max(change_time(&path.symlink_metadata()?)),
+        );
         Ok(file.len())
     }
+}
+
+fn change_time(file: &fs::Metadata) -> i64 {
+    file.ctime() * 1_000_000 + file.ctime_nsec() / 1000
 }
 
 #[cfg(test)]
@@ -141,6 +163,11 @@ mod tests {
         assert_eq!(line("main", 3), r#"host all, "@x" b c"#);
         assert_eq!(line("more/a.conf", 2), r#"host all "all", +x, y, z all trust"#);
         assert_eq!(files.changed.len(), 4);
+        let mut later = RuleFiles::read(&path("main"))?;
+        later.note_removals(&files.changed);
+        assert_eq!(later.changed, files.changed);
+        later.note_removals(&[(path("none"), 1)].into());
+        assert_eq!(later.changed[&path("none")], change_time(&scratch.path().metadata()?));
         fs::write(path("more/names"), "@names")?;
         let error = RuleFiles::read(&path("main")).err().context("a cycle was accepted")?;
         assert!(error.to_string().contains("nested"), "{error}");

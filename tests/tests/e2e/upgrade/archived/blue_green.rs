@@ -11,7 +11,7 @@ use tests::cluster::systemd::eventually;
 
 use super::super::dev::Dev;
 use super::super::outputs::{Lines, Tour, note};
-use super::super::{Cluster as _, Release, data, list, pooler};
+use super::super::{Build, Cluster as _, Release, data, list, pooler};
 use super::rds::Api;
 use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 
@@ -117,6 +117,9 @@ fn open(&Opening { build, expected, .. }: &Opening<'_>, dir: &Path) -> Result<Li
         let reply = api.call(request)?.to_string();
         ensure!(reply.contains(stored), "{request}: {reply}");
     }
+    dev.wait_for("cluster show main", "the READ_ONLY endpoint keeps off the writer", |shown| {
+        *build != Build::current() || shown["pooler"]["replicas_only"] == true
+    })?;
     dev.wait_for("operation list", "the API server has finished the clone", |listed| {
         list(&listed["operations"]).is_empty()
     })?;
