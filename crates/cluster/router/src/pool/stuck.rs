@@ -3,7 +3,7 @@
 //! Without a server, the router holds a login, so a pool with waiting clients always has one under way. It has none only
 //! between a failure and the next try.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use registry::pooling::Usage;
@@ -45,12 +45,14 @@ pub(super) struct Stuck {
 }
 
 impl Stuck {
-    pub fn observe(&mut self, pools: &[Look], now: Instant) {
+    /// The router itself closes the logins of `revoked` roles. On a busy host, the next is under way at every look.
+    pub fn observe(&mut self, pools: &[Look], revoked: &BTreeSet<String>, now: Instant) {
         let Stuck { failures: before, logging_in_since, .. } = std::mem::take(self);
         for Look { name, usage, logins, .. } in pools {
             let has_no_server = usage.waiting > 0 && usage.servers == *logins;
             let count = if has_no_server {
-                before.get(name).unwrap_or(&0) + u32::from(*logins == 0)
+                before.get(name).unwrap_or(&0)
+                    + u32::from(*logins == 0 || revoked.contains(&name.role))
             } else {
                 0
             };
@@ -93,6 +95,7 @@ mod tests {
             (0..times).for_each(|_| {
                 stuck.observe(
                     &[look("a", servers, logins, 60_000), look("busy", 3, 0, 7_500)],
+                    &BTreeSet::new(),
                     Instant::now(),
                 )
             });
@@ -103,8 +106,17 @@ mod tests {
 
         let begun = Instant::now();
         for now in [begun, begun + std::time::Duration::from_secs(30)] {
-            stuck.observe(&[look("a", 0, 0, 60_000), look("logging in", 3, 1, 0)], now);
+            stuck.observe(
+                &[look("a", 0, 0, 60_000), look("logging in", 3, 1, 0)],
+                &BTreeSet::new(),
+                now,
+            );
         }
         assert_eq!(stuck.timeout_seconds(), Some(32));
+
+        for _ in 0..FAILURES_MIN {
+            stuck.observe(&[look("gone", 1, 1, 500)], &["gone".to_owned()].into(), begun);
+        }
+        assert_eq!(stuck.timeout_seconds(), Some(MARGIN_SECONDS));
     }
 }

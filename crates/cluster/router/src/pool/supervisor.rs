@@ -223,7 +223,7 @@ impl Supervisor {
         cancels::finish(&self.gate, &mut bouncer)?;
         let (mut pools, revoked) = logins.update(&mut bouncer, &inputs, &self.directory)?;
         if bouncer.may_open_connections() {
-            self.stuck.observe(&pools, Instant::now());
+            self.stuck.observe(&pools, &revoked, Instant::now());
         }
         pools.retain(|pool| pool.name.role != LOOKUP_USER);
         lock(&self.gate.budget)
