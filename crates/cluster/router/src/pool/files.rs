@@ -160,7 +160,7 @@ fn settings(fixed: &Fixed, wanted: &Configuration, tuning: Tuning, reloads: u64)
     let mut set = |name: &str, value: &dyn std::fmt::Display| {
         writeln!(text, "{name} = {value}").expect("a string")
     };
-    // Its IPv6 sockets take no IPv4 clients, as those of the other endpoints do.
+    // Unlike the other endpoints, PgBouncer takes no IPv4 clients on an IPv6 socket.
     let is_everywhere = listen.is_ipv6() && listen.ip().is_unspecified();
     set("listen_addr", &if is_everywhere { "*".to_owned() } else { listen.ip().to_string() });
     set("listen_port", &listen.port());
