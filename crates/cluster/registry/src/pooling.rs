@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use types::VolumeId;
 
 use crate::annotations::{POOLED, POOLER};
-use crate::{Client, DbCluster, DbEndpoint, EndpointTarget, Error, Polled, Route, RouterActivity};
+use crate::{
+    Client, DbCluster, DbEndpoint, EndpointTarget, Error, Polled, Route, RouterActivity, ServerAt,
+};
 
 pub const WRITER_ENDPOINT: &str = "pooled-writer";
 pub const READER_ENDPOINT: &str = "pooled-reader";
@@ -85,6 +87,19 @@ pub struct Pool {
     /// The replicas pass writes on to the writer, whose rules then count too.
     #[serde(default)]
     pub forwards_writes: bool,
+    /// Set in a secondary region of a global database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary: Option<PrimaryRegion>,
+}
+
+/// What a secondary region's pools need to know in order to follow the primary's roles and rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PrimaryRegion {
+    pub writer: ServerAt,
+    /// The HTTP address of its daemon, which a region of release 0.4.0 does not give.
+    pub daemon: Option<String>,
+    /// Its control plane does not answer, so nobody could report the loss of its writer.
+    pub is_silent: bool,
 }
 
 /// A pool's connections.

@@ -159,12 +159,9 @@ impl Listeners {
         });
         let (known, capacity) =
             (Arc::<Known>::default(), self.options.clients_max() + OVER_LIMIT_MAX);
-        let is_writer = route.target == EndpointTarget::Writer;
-        let primary = Arc::<Known>::default();
-        if self.options.global && (is_writer || assigned.pool.is_some()) {
+        if self.options.global && route.target == EndpointTarget::Writer {
             let control = Client::new(&self.config.control);
-            let told = Arc::downgrade(if is_writer { &known } else { &primary });
-            crate::global::follow(control, route.cluster.clone(), told)?;
+            crate::global::follow(control, route.cluster.clone(), Arc::downgrade(&known))?;
         }
         let accepted = Arc::new(Semaphore::new(capacity));
         let (any, is_paused) = (false.into(), route.is_paused.into());
@@ -192,7 +189,6 @@ impl Listeners {
             servers: socket.local_addr()?,
             wish: Arc::clone(&door.wish),
             known: Arc::downgrade(&known),
-            primary,
             seats: Arc::clone(&door.hall.seats),
         };
         let pool = assigned

@@ -3,7 +3,6 @@
 //! Every region's control plane is asked, so the endpoint follows a failover even when its own region is down.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ impl Primary {
     /// one heard first stays, until an operator's decision supersedes it.
     #[must_use]
     pub fn learn(known: Option<Primary>, view: &GlobalView) -> Primary {
-        let is_recent = hears_primary(view);
+        let is_recent = view.status(view.config.primary()).is_some_and(|of| of.is_reachable());
         let writer = view.primary_writer().cloned();
         let Some(mut known) = known.filter(|known| known.config.id == view.config.id) else {
             return Primary { config: view.config.clone(), writer };
@@ -53,10 +52,6 @@ impl Primary {
         let RegionWriter { name, endpoint, ready, .. } = self.writer.clone().unwrap_or_default();
         ServerAt { name, address: endpoint, ready, lag_ms: None }
     }
-}
-
-fn hears_primary(view: &GlobalView) -> bool {
-    view.status(view.config.primary()).is_some_and(|of| of.is_reachable())
 }
 
 struct Shared {
@@ -95,11 +90,6 @@ impl Shared {
             match control.follow_global(Forwarder::Router(volume), after) {
                 Ok(view) => {
                     after = Some(view.as_ref().map_or(0, |view| view.number));
-                    if let Some(known) = self.known.upgrade() {
-                        known
-                            .is_primary_silent
-                            .store(view.as_ref().is_some_and(|view| !hears_primary(view)), SeqCst);
-                    }
                     self.learn(
                         &mut self.state(),
                         view.as_ref(),
@@ -143,16 +133,6 @@ impl Shared {
         let is_member =
             |primary: &&Primary| own.is_some_and(|own| primary.config.region(own).is_some());
         let writer = state.primary.as_ref().filter(is_member).map(Primary::server);
-        if let Some((known, view)) = self.known.upgrade().zip(view)
-            && let Some((its_writer, daemon)) =
-                view.primary_writer().zip(view.primary_writer_daemon())
-            && state
-                .primary
-                .as_ref()
-                .is_some_and(|primary| primary.writer.as_ref() == Some(its_writer))
-        {
-            known.tell_global_daemon(&its_writer.endpoint, daemon);
-        }
         if let Some(known) = self.known.upgrade().filter(|_| writer != state.told) {
             state.told.clone_from(&writer);
             known.tell_global_writer(writer);

@@ -1,7 +1,6 @@
 //! What a router knows of its volume's servers, told to all sessions; and the thread that learns it from the
 //! control plane. Without one the last that was heard stays true: sessions find out who answers.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -25,8 +24,6 @@ pub struct Known {
     /// The addresses of the replicas that are left behind. Apart, because every session on a replica waits for it.
     left_behind: watch::Sender<Vec<String>>,
     told: Mutex<Told>,
-    /// This region's control plane has lost contact with the primary region's.
-    pub(crate) is_primary_silent: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -35,8 +32,6 @@ struct Told {
     servers: Endpoints,
     /// The writer of a global database, which takes the place of this region's.
     global_writer: Option<ServerAt>,
-    /// The addresses of that writer and of its daemon.
-    global_daemon: Option<(String, String)>,
     /// The addresses of servers that are to get no new session.
     avoided: Vec<String>,
 }
@@ -49,17 +44,6 @@ impl Known {
 
     pub(crate) fn tell_global_writer(&self, writer: Option<ServerAt>) {
         self.publish(|told| told.global_writer = writer);
-    }
-
-    pub(crate) fn tell_global_daemon(&self, server: &str, daemon: &str) {
-        env::lock(&self.told).global_daemon = Some((server.to_owned(), daemon.to_owned()));
-    }
-
-    /// The addresses of the global writer and of its daemon, if both are known.
-    pub(crate) fn global_daemon(&self) -> Option<(String, String)> {
-        let told = env::lock(&self.told);
-        let writer = told.global_writer.as_ref()?;
-        told.global_daemon.clone().filter(|(server, _)| *server == writer.address)
     }
 
     pub(crate) fn avoid(&self, addresses: Vec<String>) {

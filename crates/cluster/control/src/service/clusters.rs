@@ -304,8 +304,17 @@ impl Service {
                 .for_each(|server| server.ready &= !is_held);
             inner.with_primary_writer(volume.id, found)
         };
-        let (routes, mut hasher) =
-            (actions::routes(&inner.fleet(), host, servers), DefaultHasher::new());
+        let fleet = inner.fleet();
+        let mut routes = actions::routes(&fleet, host, servers);
+        for AssignedRoute { route, pool } in &mut routes {
+            if let Some(pool) = pool
+                && let Some(cluster) = fleet.records.clusters.get(&route.cluster)
+            {
+                pool.primary =
+                    fleet.volume(cluster).and_then(|volume| inner.primary_region(volume.id));
+            }
+        }
+        let mut hasher = DefaultHasher::new();
         routes.hash(&mut hasher);
         let secondaries = global::active(&inner.state).filter(|record| record.is_secondary());
         let volumes = secondaries.map(|record| record.own.volume.clone()).collect();

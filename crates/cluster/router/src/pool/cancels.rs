@@ -18,10 +18,14 @@ use super::stuck::Look;
 
 /// Has the logins give up that keep a cancel request waiting.
 pub(super) fn make_way(gate: &Gate, bouncer: &mut PgBouncer, pools: &[Look]) -> anyhow::Result<()> {
-    for Look { name, .. } in pools.iter().filter(|pool| pool.waiting_cancels > 0 && pool.logins > 0)
-    {
+    let is_blocked = |pool: &Look| pool.waiting_cancels > 0 && pool.logins > 0;
+    if !pools.iter().any(is_blocked) {
+        return Ok(());
+    }
+    let with_parameters = bouncer.pools_with_parameters()?;
+    for Look { name, .. } in pools.iter().filter(|pool| is_blocked(pool)) {
         // Otherwise PgBouncer would tell the pool's new clients the parameters of the withdrawn login.
-        let how = if bouncer.has_parameters(name)? { State::Withdrawn } else { State::Ended };
+        let how = if with_parameters.contains(name) { State::Withdrawn } else { State::Ended };
         lock(&gate.budget).stop_waiting(gate.endpoint, name, how);
     }
     Ok(())
@@ -33,8 +37,9 @@ pub(super) fn withdraw_all(
     bouncer: &mut PgBouncer,
     pools: &[Look],
 ) -> anyhow::Result<()> {
+    let with_parameters = bouncer.pools_with_parameters()?;
     for Look { name, .. } in pools.iter().filter(|pool| pool.logins > 0 && pool.busy > 0) {
-        if bouncer.has_parameters(name)? {
+        if with_parameters.contains(name) {
             lock(&gate.budget).stop_waiting(gate.endpoint, name, State::Withdrawn);
         }
     }

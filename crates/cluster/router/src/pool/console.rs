@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
+use std::net::Shutdown;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
@@ -22,6 +23,9 @@ const COLUMN_BYTES: usize = 19;
 /// A row, by the names of its columns.
 pub(super) type Row = BTreeMap<String, String>;
 
+/// The rows, or what PgBouncer has complained of.
+pub(super) type Answer = Result<Vec<Row>, String>;
+
 pub(super) struct Console {
     socket: UnixStream,
     frames: Frames,
@@ -39,17 +43,29 @@ impl Console {
         socket.set_read_timeout(Some(ANSWERS_WITHIN))?;
         let mut console =
             Console { socket, frames: Frames::default(), password: fixed.console_password.clone() };
-        console.exchange(&start(&[("user", CONSOLE_USER), ("database", CONSOLE_DATABASE)]))?;
+        console
+            .exchange(&start(&[("user", CONSOLE_USER), ("database", CONSOLE_DATABASE)]))?
+            .map_err(anyhow::Error::msg)?;
         Ok(console)
     }
 
     /// A notice counts as an error: it is how PgBouncer says that a setting was not applied.
     pub fn run(&mut self, command: &str) -> anyhow::Result<Vec<Row>> {
-        self.exchange(&message(b'Q', &[command.as_bytes(), b"\0"]))
+        self.attempt(command)?
+            .map_err(anyhow::Error::msg)
             .with_context(|| format!("PgBouncer's {command}"))
     }
 
-    fn exchange(&mut self, request: &[u8]) -> anyhow::Result<Vec<Row>> {
+    /// Fails only if the answer does not arrive. That ends the session, which would take the late answer for the next.
+    pub fn attempt(&mut self, command: &str) -> anyhow::Result<Answer> {
+        let answer = self.exchange(&message(b'Q', &[command.as_bytes(), b"\0"]));
+        if answer.is_err() {
+            self.socket.shutdown(Shutdown::Both).ok(); // PgBouncer may have closed it
+        }
+        answer.with_context(|| format!("PgBouncer's {command}"))
+    }
+
+    fn exchange(&mut self, request: &[u8]) -> anyhow::Result<Answer> {
         self.socket.write_all(request)?;
         let (mut names, mut rows, mut buffer) = (Vec::new(), Vec::new(), [0; 4096]);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -70,7 +86,7 @@ impl Console {
                 continue;
             };
             match kind(reply) {
-                b'Z' => return complaint.map_or(Ok(rows), |text| Err(anyhow!(text))),
+                b'Z' => return Ok(complaint.map_or(Ok(rows), Err)),
                 b'E' | b'N' => complaint = Some(text(field(reply, b'M'))),
                 b'R' if body(reply) == [0, 0, 0, 3] => {
                     self.socket.write_all(&message(b'p', &[self.password.as_bytes(), b"\0"]))?;
@@ -92,5 +108,21 @@ impl Console {
                 _ => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_is_not_taken_for_the_next() -> anyhow::Result<()> {
+        let (socket, mut bouncer) = UnixStream::pair()?;
+        socket.set_nonblocking(true)?;
+        let mut console = Console { socket, frames: Frames::default(), password: String::new() };
+        assert!(console.attempt("RELOAD").is_err());
+        bouncer.write_all(&message(b'Z', &[b"I"])).ok();
+        assert!(console.run("SHOW POOLS").is_err());
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use env::lock;
-use registry::daemons::Daemon;
+use registry::daemons::{Daemon, DaemonError};
 use registry::pool_access::{
     Access, Answer, CONFIRM_PATH, Confirm, Confirmation, QUESTION_PATH, Question,
 };
@@ -33,6 +33,8 @@ pub(super) struct Reading {
     pub access: Arc<Access>,
 }
 
+pub(super) const NO_DAEMON: &str = "the control plane has not said where its daemon is";
+
 /// What one daemon has said.
 #[derive(Default)]
 struct Heard {
@@ -50,6 +52,8 @@ struct Heard {
     reading: Option<Reading>,
     /// Why requests fail, and since when.
     failure: Option<(String, Instant)>,
+    /// The last request got no answer at all.
+    is_unreachable: bool,
 }
 
 impl Heard {
@@ -66,11 +70,19 @@ pub(super) struct Daemons {
     seats: Arc<Seats>,
     /// By the addresses of the server and of its daemon.
     heard: BTreeMap<(String, String), Arc<Mutex<Heard>>>,
+    /// A server that its region has announced without a daemon, as release 0.4.0 does.
+    pub outdated_writer: Option<String>,
 }
 
 impl Daemons {
     pub fn new(seats: Arc<Seats>) -> Daemons {
-        Daemons { pool: registry::token(), replicas_only: false, seats, heard: BTreeMap::new() }
+        Daemons {
+            pool: registry::token(),
+            replicas_only: false,
+            seats,
+            heard: BTreeMap::new(),
+            outdated_writer: None,
+        }
     }
 
     /// Follows exactly these. The calling thread is unparked by their news.
@@ -123,6 +135,14 @@ impl Daemons {
 
     pub fn follows(&self, server: &str) -> bool {
         self.of(server).is_some()
+    }
+
+    pub fn is_outdated(&self, server: &str) -> bool {
+        self.outdated_writer.as_deref() == Some(server)
+    }
+
+    pub fn is_unreachable(&self, server: &str) -> bool {
+        self.of(server).is_some_and(|heard| lock(heard).is_unreachable)
     }
 
     pub fn is_writer(&self, server: &str) -> bool {
@@ -181,6 +201,7 @@ impl Follower {
             if std::mem::replace(&mut has_failed, answer.is_err()) && !has_failed {
                 heard.failure = None;
             }
+            heard.is_unreachable = matches!(answer, Err(DaemonError::Unreachable(_)));
             match answer {
                 Ok(answer) => {
                     answered = Instant::now();
@@ -233,6 +254,8 @@ impl Follower {
                     (heard.reading, heard.failure) = (latest.clone(), None);
                 }
                 Err(error) => {
+                    lock(&shared).is_unreachable =
+                        matches!(error.downcast_ref(), Some(DaemonError::Unreachable(_)));
                     lock(&shared).fail(format!("{error} (at {})", self.daemon));
                     std::thread::sleep(ASK_AGAIN_AFTER);
                 }

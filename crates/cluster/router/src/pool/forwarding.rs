@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use registry::ServerAt;
 use registry::pool_access::{Access, TlsSettings};
 
-use super::daemons::{Daemons, Reading};
+use super::daemons::{Daemons, NO_DAEMON, Reading};
 use super::intersection::intersect;
 
 /// What the router has been told about that writer.
@@ -37,13 +37,19 @@ impl ForwardingTarget {
         let server = writer.server.as_ref().filter(|server| server.ready);
         let mut failure = None;
         if let Some(ServerAt { address, .. }) = server {
-            self.is_outdated = !daemons.follows(address);
+            self.is_outdated = daemons.is_outdated(address);
             let begun = *self.begun.get_or_insert_with(Instant::now);
             let latest = daemons.reading(address, since.max(begun));
             self.reading = latest.filter(|reading| reading.at >= begun).or(self.reading.take());
+            self.reading.take_if(|_| self.is_outdated);
             failure = daemons.failure(address).map(|(why, _)| why);
+            if !self.is_outdated && !daemons.follows(address) {
+                failure = Some(NO_DAEMON.to_owned());
+            }
         }
-        self.is_away = server.is_none() || (failure.is_some() && writer.is_region_silent);
+        self.is_away = server.is_none_or(|server| {
+            failure.is_some() && writer.is_region_silent && daemons.is_unreachable(&server.address)
+        });
         if self.is_away {
             failure = (self.reading.is_none() && !self.is_outdated)
                 .then(|| "it has been away since the pooler started".to_owned());
@@ -83,4 +89,39 @@ pub(super) fn restrict(own: &Access, writers: &Access) -> anyhow::Result<Access>
         }
     }
     Ok(both)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn only_a_writer_that_was_announced_without_a_daemon_goes_unchecked() {
+        let address = "writer:5432".to_owned();
+        let server = ServerAt {
+            name: "writer".to_owned(),
+            address: address.clone(),
+            ready: true,
+            lag_ms: None,
+        };
+        let writer = Writer { server: Some(server), is_region_silent: false };
+        let mut daemons = Daemons::new(Arc::default());
+        let mut target = ForwardingTarget::default();
+        let now = Instant::now();
+        target.update(&daemons, &writer, now);
+        assert_eq!(target.current_at(now), None);
+        assert!(target.failure.is_some());
+
+        let writer = Writer { is_region_silent: true, ..writer };
+        target.reading = Some(Reading { at: now, number: 1, access: Arc::default() });
+        target.update(&daemons, &writer, now);
+        assert!(target.failure.is_some(), "only a daemon that cannot be reached is away");
+
+        daemons.outdated_writer = Some(address);
+        target.update(&daemons, &writer, now);
+        assert_eq!(target.current_at(now), Some(now));
+        assert!(target.failure.is_none() && target.reading.is_none());
+    }
 }

@@ -206,15 +206,19 @@ impl PgBouncer {
         Ok(self.console.run("SHOW SERVERS")?.iter().filter_map(connection).collect())
     }
 
-    /// Whether a pool is known to have a server's parameters for its new clients. It forgets them when it has to reconnect.
-    pub fn has_parameters(&mut self, pool: &PoolName) -> anyhow::Result<bool> {
-        Ok(self.console.run("SHOW SERVERS")?.iter().any(|row| {
-            pool_name(row).as_ref() == Some(pool)
-                && row
-                    .get("state")
-                    .is_some_and(|state| ["active", "idle"].contains(&state.as_str()))
+    /// The pools that are known to have a server's parameters for their new clients. A pool forgets them when it has to reconnect.
+    pub fn pools_with_parameters(&mut self) -> anyhow::Result<BTreeSet<PoolName>> {
+        let is_current = |row: &&Row| {
+            row.get("state").is_some_and(|state| ["active", "idle"].contains(&state.as_str()))
                 && row.get("close_needed").is_some_and(|flag| flag == "0")
-        }))
+        };
+        Ok(self
+            .console
+            .run("SHOW SERVERS")?
+            .iter()
+            .filter(is_current)
+            .filter_map(pool_name)
+            .collect())
     }
 
     /// It acts on nothing that `work` sends until that has returned.
@@ -252,7 +256,7 @@ impl PgBouncer {
         let own =
             clients.iter().filter(|row| row.get("user").is_some_and(|role| roles.contains(role)));
         for id in own.filter_map(|row| row.get("id")) {
-            self.console.run(&format!("KILL_CLIENT {id}")).ok(); // it may have left; the caller counts again
+            self.console.attempt(&format!("KILL_CLIENT {id}"))?.ok(); // it may have left; the caller counts again
         }
         Ok(())
     }
@@ -271,7 +275,7 @@ impl PgBouncer {
         self.reloads += 1;
         write(&self.files, files::contents(&self.fixed, wanted, self.tuning, self.reloads))?;
         // Before 1.25 this always reports success, and from then on it complains of the TLS settings that are held back.
-        self.console.run("RELOAD").ok();
+        self.console.attempt("RELOAD")?.ok();
         let settings = Console::connect(&self.fixed).context(FAILED)?.run("SHOW CONFIG")?;
         let marker = settings.iter().find(|row| row.get("key").is_some_and(|key| key == MARKER));
         ensure!(marker.and_then(|row| row.get("value")) == Some(&self.reloads.to_string()), FAILED);
@@ -281,7 +285,7 @@ impl PgBouncer {
     /// Applies the TLS settings of the last reload, and replaces all server connections. Setting any of them does that, and reports a failure.
     pub fn load_tls(&mut self) -> anyhow::Result<()> {
         ensure!(
-            self.console.run("SET server_tls_protocols = 'secure'").is_ok(),
+            self.console.attempt("SET server_tls_protocols = 'secure'")?.is_ok(),
             "PgBouncer cannot use the server's certificate, key or TLS parameters; the router's log has the reason"
         );
         Ok(())

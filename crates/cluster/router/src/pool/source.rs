@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use registry::pool_access::Access;
 use registry::{Endpoints, ServerAt};
 
-use super::daemons::{Daemons, Reading};
+use super::daemons::{Daemons, NO_DAEMON, Reading};
 use super::forwarding::{ForwardingTarget, Writer};
 use super::lookup::AGE_MAX;
 use crate::routes::{Wish, choose, has_remote_writer};
@@ -50,7 +50,7 @@ impl Source {
         let is_remote = *wish == Wish::Writer && has_remote_writer(servers);
         let local = replicas().find_map(|replica| daemons.access(&replica.address));
         self.local = local.or(self.local.take()).filter(|_| is_remote);
-        if is_remote && candidates.iter().any(|writer| !daemons.follows(&writer.address)) {
+        if is_remote && candidates.iter().any(|writer| daemons.is_outdated(&writer.address)) {
             candidates = replicas().collect();
             self.warning = Some(OUTDATED_PRIMARY.to_owned());
         }
@@ -74,8 +74,13 @@ impl Source {
             self.is_from_writer =
                 servers.writer.as_ref().is_some_and(|writer| writer.address == *address);
         }
+        let unfollowed_since =
+            self.reading.as_ref().map_or(available_since, |last| last.at + IDLE_READ_EVERY);
         let failure = daemons
             .failure(address)
+            .or_else(|| {
+                (!daemons.follows(address)).then(|| (NO_DAEMON.to_owned(), unfollowed_since))
+            })
             .filter(|(_, since)| available_since.max(*since).elapsed() > FAILING_FOR);
         self.failure = failure
             .map(|(why, _)| format!("cannot read the roles and rules of instance {name}: {why}"));

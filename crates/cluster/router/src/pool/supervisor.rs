@@ -24,7 +24,7 @@ use super::process::PgBouncer;
 use super::source::{Source, usable};
 use super::stuck::{Look, Stuck};
 use crate::known::Known;
-use crate::routes::{Wish, has_remote_writer};
+use crate::routes::Wish;
 use crate::seats::Seats;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -47,8 +47,6 @@ pub(crate) struct Site {
     pub servers: SocketAddr,
     pub wish: Arc<Wish>,
     pub known: Weak<Known>,
-    /// Of a pool for readers, this knows the writer of the global database.
-    pub primary: Arc<Known>,
     pub seats: Arc<Seats>,
 }
 
@@ -163,14 +161,20 @@ impl Supervisor {
         self.daemons.avoid_stopping(|servers| known.avoid(servers));
         let servers = Arc::clone(&known.servers().borrow());
         let forwards = wanted.forwards_writes && *self.site.wish != Wish::Writer;
-        let primary = if forwards { &self.site.primary } else { &known };
-        let writer = primary.servers().borrow().writer.clone();
-        let writer =
-            writer.or_else(|| servers.writer.clone().filter(|_| !has_remote_writer(&servers)));
-        let writer =
-            Writer { server: writer, is_region_silent: primary.is_primary_silent.load(SeqCst) };
-        let daemons = primary.global_daemon().into_iter().chain(wanted.daemons.clone());
-        self.daemons.follow(&daemons.collect(), replicas_only);
+        let mut writer = Writer { server: servers.writer.clone(), is_region_silent: false };
+        let mut daemons = wanted.daemons.clone();
+        self.daemons.outdated_writer = None;
+        if let Some(primary) =
+            wanted.primary.clone().filter(|_| forwards || *self.site.wish == Wish::Writer)
+        {
+            let address = primary.writer.address.clone();
+            match primary.daemon {
+                Some(daemon) => daemons.extend([(address, daemon)]),
+                None => self.daemons.outdated_writer = Some(address),
+            }
+            writer = Writer { server: Some(primary.writer), is_region_silent: primary.is_silent };
+        }
+        self.daemons.follow(&daemons, replicas_only);
         if replicas_only {
             self.leave_writer(&servers);
         }
@@ -223,7 +227,10 @@ impl Supervisor {
         cancels::finish(&self.gate, &mut bouncer)?;
         let (mut pools, revoked) = logins.update(&mut bouncer, &inputs, &self.directory)?;
         if bouncer.may_open_connections() {
-            self.stuck.observe(&pools, &revoked, Instant::now());
+            let accounts = logins.accounts();
+            let roles = pools.iter().map(|pool| &pool.name.role);
+            let gone = roles.filter(|role| *role != LOOKUP_USER && accounts.role(role).is_none());
+            self.stuck.observe(&pools, &gone.chain(&revoked).cloned().collect(), Instant::now());
         }
         pools.retain(|pool| pool.name.role != LOOKUP_USER);
         lock(&self.gate.budget)

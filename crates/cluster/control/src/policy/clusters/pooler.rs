@@ -65,6 +65,7 @@ pub(super) fn pool(
         settings: Pooler::of(cluster).unwrap_or_default(),
         sharers: u32::try_from(endpoint.listeners.len() * routers).unwrap_or(u32::MAX),
         daemons: daemons.collect(),
+        primary: None,
         forwards_writes: cluster.forwards_writes()
             || cluster.instances.iter().any(|it| fleet.is_forwarding_pending(cluster, it)),
     })

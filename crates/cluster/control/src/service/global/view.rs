@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Instant;
 
+use registry::pooling::PrimaryRegion;
 use registry::{
     Endpoints, GlobalView, InstanceRole, InstanceState, Problem, ProblemCode, Region, RegionRole,
     RegionState, RegionStatus, RegionWriter, ServerAt,
@@ -98,13 +99,27 @@ impl Inner {
         volume: VolumeId,
         mut servers: Endpoints,
     ) -> Endpoints {
-        let record = global::of_volume(&self.state, volume);
-        if let Some(view) = record.map(|record| self.view(record)).filter(|of| !of.is_primary()) {
-            let writer = view.primary_writer().cloned().unwrap_or_default();
-            let (name, address) = (format!("primary/{}", writer.name), writer.endpoint);
-            servers.writer = Some(ServerAt { name, address, ready: writer.ready, lag_ms: None });
-        }
+        servers.writer =
+            self.primary_region(volume).map(|primary| primary.writer).or(servers.writer);
         servers
+    }
+
+    /// `None` unless the volume is a secondary.
+    pub(in crate::service) fn primary_region(&self, volume: VolumeId) -> Option<PrimaryRegion> {
+        let record = global::of_volume(&self.state, volume);
+        let view = record.map(|record| self.view(record)).filter(|view| !view.is_primary())?;
+        let RegionWriter { name, endpoint, ready, .. } =
+            view.primary_writer().cloned().unwrap_or_default();
+        Some(PrimaryRegion {
+            writer: ServerAt {
+                name: format!("primary/{name}"),
+                address: endpoint,
+                ready,
+                lag_ms: None,
+            },
+            daemon: view.primary_writer_daemon().map(str::to_owned),
+            is_silent: !view.status(view.config.primary()).is_some_and(RegionStatus::is_reachable),
+        })
     }
 
     pub(in crate::service) fn view(&self, record: &Membership) -> GlobalView {
