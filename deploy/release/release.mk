@@ -4,21 +4,17 @@
 DIST ?= target/dist
 
 release: install-release-tools
-	deploy/release/build "$(DIST)"
+	tools/run deploy/release/build "$(DIST)"
 
-install-release-tools: install install-image-tools console/node_modules/.package-lock.json
-	@missing=""; \
-	command -v xz >/dev/null || missing="xz-utils"; \
-	[ -z "$${SIGNING_KEY:-}" ] || command -v gpg >/dev/null || missing="$$missing gnupg"; \
-	[ -n "$$missing" ] || exit 0; \
-	$(call apt_install,$$missing)
+install-release-tools: install install-image-tools install-web install-xz $(if $(SIGNING_KEY),install-gpg)
 
 test-release: export SIXFOLD_DIST = $(abspath $(DIST))
-test-release: $(DIST)/SHA256SUMS install install-kubernetes target/hosts/bookworm.built target/hosts/trixie.built last-release
+test-release: $(DIST)/SHA256SUMS install install-kubernetes last-release
+	@tools/install hosts hosts/trixie
 	$(WITH_RELEASE) systemd::release::$(ARGS)
 $(DIST)/SHA256SUMS:
 	@echo "There is no release in $(DIST); run 'make release' first." >&2; exit 1
 
 lint ci-tools: lint-release-shell
-lint-release-shell: lint-shell
-	shellcheck deploy/release/build deploy/release/package tests/shell/run-tour tests/shell/run-in-image
+lint-release-shell: install-shellcheck
+	tools/run shellcheck deploy/release/build deploy/release/package tests/shell/run-tour tests/shell/run-in-image

@@ -1,10 +1,10 @@
-//! Whether something that `make install-test` installs is there. If not, a function says that the test is skipped.
+//! Whether something that `tools/install` gets is there. If not, a function says that the test is skipped.
 
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::{minio, target_dir};
-use crate::tools::{pg_bin, pg_bin_of};
+use crate::cluster::tools_dir;
+use crate::tools::{mariadbd, pg_bin, pg_bin_of};
 
 fn report(is_there: bool, what: &str) -> bool {
     if !is_there {
@@ -52,7 +52,7 @@ pub fn icu() -> bool {
 /// MariaDB's server.
 #[must_use]
 pub fn mariadb() -> bool {
-    program(&std::env::var("SIXFOLD_MARIADBD").unwrap_or_else(|_| "/usr/sbin/mariadbd".to_owned()))
+    program(&mariadbd().to_string_lossy())
 }
 
 /// Helm and Kubernetes' programs.
@@ -61,7 +61,7 @@ pub fn kubernetes() -> bool {
     report(
         ["kubernetes/installed", "helm/bin/helm"]
             .iter()
-            .all(|file| target_dir().join(file).exists()),
+            .all(|file| tools_dir().join(file).exists()),
         "Kubernetes",
     )
 }
@@ -69,13 +69,13 @@ pub fn kubernetes() -> bool {
 /// The S3 server.
 #[must_use]
 pub fn minio() -> bool {
-    report(can_run(&minio::program()), "minio")
+    program("minio")
 }
 
 /// The Python clients.
 #[must_use]
 pub fn python_clients() -> bool {
-    report(target_dir().join("venv/installed").exists(), "target/venv with boto3")
+    report(tools_dir().join("venv/installed").exists(), "target/tools/venv with boto3")
 }
 
 /// Chromium, and what drives it.

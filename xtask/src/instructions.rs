@@ -24,8 +24,7 @@ const KINDS: [(&str, &str); 8] = [
     ("load", "ingest"),
     ("read", "ingest"),
 ];
-/// The daemon's share of a miss and its shipping of a WAL record, from examples of `compute`. Building that takes
-/// minutes, so they are not in CI.
+/// The daemon's share of a miss and its shipping of a WAL record, from examples of `compute`. They are not in CI.
 const DAEMON: [(&str, &str); 5] = [
     ("miss", "miss"),
     ("ship-copy", "ship"),
@@ -39,13 +38,9 @@ const TOLERANCE: f64 = 5.0;
 
 /// Complaints about counts that have grown; with `record`, writes them down instead.
 pub fn run(root: &Path, all: bool, record: bool) -> Result<Vec<String>> {
-    build(root, "-p sixfold-redo -p sixfold-segstore --example instructions --example ingest")?;
+    build(root, "--example instructions --example ingest")?;
     if all {
-        // With the binary's package, so that `make build` has compiled the dependencies already.
-        build(
-            root,
-            "-p sixfold-sixfold -p sixfold-shim -p sixfold-mysql-shim -p sixfold-compute --example miss --example ship",
-        )?;
+        build(root, "--example miss --example ship")?;
         // Its first run records the WAL, which is not to be counted.
         let recorded = Command::new(program(root, "ship")).args(["ship-copy", "0"]).output()?;
         ensure!(recorded.status.success(), "ship: {}", String::from_utf8_lossy(&recorded.stderr));
@@ -86,7 +81,7 @@ fn compare(known: &BTreeMap<String, f64>, counts: &BTreeMap<String, f64>) -> Vec
 
 fn build(root: &Path, targets: &str) -> Result<()> {
     let status = crate::cargo::cargo(root)
-        .args(["build", "--release", "--locked"])
+        .args(["build", "--release", "--locked", "--workspace"])
         .args(targets.split(' '))
         .status()
         .context("cannot run cargo")?;

@@ -1,4 +1,4 @@
-//! The project's own chores. `cargo xtask test` runs every test;
+//! The project's own chores. `cargo xtask test` runs the tests;
 //! `cargo xtask tidy` checks what no compiler checks; `cargo xtask
 //! instructions` counts the instructions of fixed work; `cargo xtask plants` plants bugs in a copy of the
 //! store, each of which the simulator must notice; `cargo xtask notices` and `sbom` describe a release's dependencies.
@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace");
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        ["test", "--list"] => test::choice::list(root).and_then(print),
         ["test", arguments @ ..] => test::run(root, arguments),
         ["test-full", arguments @ ..] => test::full::run(root, arguments),
         ["tidy"] => tidy::run(root),
@@ -38,7 +39,7 @@ fn main() -> ExitCode {
         ["sbom", packages] => materials::sbom::render(root, packages.as_ref()).and_then(print),
         _ => {
             eprintln!(
-                "usage: cargo xtask test [--full] [--strict] [--jobs N] [FILTER...]\n       cargo xtask test-full [--jobs N] [--parts N] [FILTER...]\n       cargo xtask tidy\n       cargo xtask instructions [--all | --record]\n       cargo xtask plants [WORD]\n       cargo xtask notices\n       cargo xtask sbom IMAGE_PACKAGES"
+                "usage: cargo xtask test [--full] [--strict] [--debug] [--jobs N] [FILTER... | --suites NAMES | --changed COMMIT | --slice MINUTES]\n       cargo xtask test --list\n       cargo xtask test-full [--jobs N] [--parts N] [FILTER...]\n       cargo xtask tidy\n       cargo xtask instructions [--all | --record]\n       cargo xtask plants [WORD]\n       cargo xtask notices\n       cargo xtask sbom IMAGE_PACKAGES"
             );
             return ExitCode::from(2);
         }

@@ -48,10 +48,7 @@ impl Store {
         fs::write(&trusted, &certificate)?;
         set_environment(port, &trusted)?;
 
-        let installed =
-            Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/minio/bin/minio"));
-        let program = if installed.exists() { installed } else { Path::new("minio") };
-        let server = Command::new(program)
+        let server = Command::new("minio")
             .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
             .arg(&data)
             .env_clear()

@@ -12,9 +12,6 @@ use crate::sixfold::Sixfold;
 use crate::stock::give_to_postgres;
 use crate::system::{connect, unprivileged};
 
-const HAPROXY: &str = "/usr/sbin/haproxy";
-const PGBOUNCER: &str = "/usr/sbin/pgbouncer";
-
 /// A running proxy, stopped when dropped.
 pub(super) struct Proxy {
     pub name: &'static str,
@@ -38,7 +35,7 @@ impl Proxy {
 
     /// In TCP mode; none when it is not installed.
     pub fn haproxy(server: u16) -> Result<Option<Proxy>> {
-        let Some(dir) = directory_for(HAPROXY)? else { return Ok(None) };
+        let Some(dir) = directory_for(&program("haproxy"))? else { return Ok(None) };
         let (port, file) = (free_port()?, dir.path().join("haproxy.cfg"));
         let settings = format!(
             "global\n maxconn 1000\n\
@@ -46,14 +43,14 @@ impl Proxy {
              timeout server 1h\n bind 127.0.0.1:{port}\n server writer 127.0.0.1:{server}\n"
         );
         std::fs::write(&file, settings)?;
-        let mut command = Command::new(HAPROXY);
+        let mut command = Command::new(program("haproxy"));
         command.args(["-db", "-q", "-f"]).arg(file);
         Proxy::start("HAProxy", port, command, Some(dir)).map(Some)
     }
 
     /// In session mode; none when it is not installed.
     pub fn pgbouncer(server: u16) -> Result<Option<Proxy>> {
-        let Some(dir) = directory_for(PGBOUNCER)? else { return Ok(None) };
+        let Some(dir) = directory_for(&program("pgbouncer"))? else { return Ok(None) };
         let (port, users, file) = (free_port()?, dir.path().join("users"), dir.path().join("ini"));
         std::fs::write(&users, "\"postgres\" \"\"\n")?;
         let settings = format!(
@@ -67,7 +64,7 @@ impl Proxy {
         for path in [dir.path(), &users, &file] {
             give_to_postgres(path)?;
         }
-        let mut command = unprivileged(Path::new(PGBOUNCER));
+        let mut command = unprivileged(Path::new(&program("pgbouncer")));
         command.arg("-q").arg(file);
         Proxy::start("PgBouncer", port, command, Some(dir)).map(Some)
     }
@@ -110,6 +107,12 @@ fn directory_for(program: &str) -> Result<Option<TempDir>> {
         return Ok(None);
     }
     Ok(Some(tempfile::Builder::new().prefix("proxy-").tempdir()?))
+}
+
+/// The file that `SIXFOLD_HAPROXY` or the like names, or else Debian's.
+fn program(name: &str) -> String {
+    std::env::var(format!("SIXFOLD_{}", name.to_uppercase()))
+        .unwrap_or_else(|_| format!("/usr/sbin/{name}"))
 }
 
 fn free_port() -> Result<u16> {

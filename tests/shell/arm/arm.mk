@@ -9,13 +9,11 @@ ARM_CONDA_RUST := 1.94.0
 ARM_CARGO = PATH="$(ARM_DIR)/rust/bin:$$PATH" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc \
   CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="$(ARM_RUN)" RUSTC_WRAPPER="$(CURDIR)/tests/shell/arm/rustc" \
   cargo $(1) --locked --ignore-rust-version --target $(ARM) --target-dir $(ARM_DIR)/build \
-  --workspace $(addprefix --exclude sixfold-,operator tests bench released-api sim model) --exclude xtask
+  --workspace $(addprefix --exclude sixfold-,operator tests bench one-build released-api sim model) --exclude xtask
 
 install-arm: $(ARM_DIR)/installed
 $(ARM_DIR)/installed: tests/shell/arm/install
-	@if ! command -v aarch64-linux-gnu-gcc >/dev/null || ! command -v mmdebstrap >/dev/null || ! command -v ip >/dev/null; then \
-	  $(call apt_install,gcc-aarch64-linux-gnu libc6-dev-arm64-cross mmdebstrap iproute2); \
-	fi
+	@tools/install arm
 	@[ -d "$$(rustc --print sysroot)/lib/rustlib/$(ARM)" ] || [ -d $(ARM_DIR)/rust ] || { \
 	  command -v micromamba >/dev/null || { echo "Missing: Rust for Arm. Run 'rustup target add $(ARM)'." >&2; exit 1; }; \
 	  micromamba create --yes --quiet --prefix $(ARM_DIR)/rust --channel conda-forge --no-deps \
@@ -36,5 +34,5 @@ test-arm-units: install-arm
 	$(call ARM_CARGO,test) --lib --bins --no-fail-fast -- --skip a_page_that_would_fault --skip answers_end_with_the_driver $(ARGS)
 
 lint ci-tools: lint-arm-shell
-lint-arm-shell: lint-shell
-	shellcheck $(addprefix tests/shell/arm/,install run rustc try-mariadb)
+lint-arm-shell: install-shellcheck
+	tools/run shellcheck $(addprefix tests/shell/arm/,install run rustc try-mariadb)

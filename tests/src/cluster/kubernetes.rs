@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use postgres::{Client, NoTls};
 
 use super::systemd::{eventually, output};
-use super::{open_to_everyone, target_dir};
+use super::{open_to_everyone, tools_dir};
 use crate::faults::namespaces;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -19,7 +19,7 @@ const CLUSTER: &str = "tests/shell/kubernetes/cluster";
 /// Where `make install-kubernetes` puts Kubernetes' programs.
 #[must_use]
 pub fn tools() -> PathBuf {
-    target_dir().join("kubernetes/tools/bin")
+    tools_dir().join("kubernetes/tools/bin")
 }
 
 /// A shell at the root of the checkout, with `$DIR` for its files. Every method fails with a command's output.
@@ -47,7 +47,7 @@ impl Shell {
         let path = format!(
             "{}:{}/helm/bin:{}",
             tools().display(),
-            target_dir().display(),
+            tools_dir().display(),
             std::env::var("PATH").unwrap_or_default()
         );
         command

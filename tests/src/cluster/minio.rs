@@ -4,14 +4,13 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::cluster::{PATIENCE, free_port_pair, target_dir};
+use crate::cluster::{PATIENCE, free_port_pair, tools_dir};
 use crate::faults::s3_proxy::S3Proxy;
 
 /// The bucket's name.
@@ -31,13 +30,6 @@ pub struct Minio {
     proxy: S3Proxy,
 }
 
-/// Where `make install-test` puts it, or else on the `PATH`.
-pub(crate) fn program() -> PathBuf {
-    let installed =
-        PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/minio/bin/minio"));
-    if installed.exists() { installed } else { "minio".into() }
-}
-
 impl Minio {
     /// Starts it and waits until it answers.
     ///
@@ -50,7 +42,7 @@ impl Minio {
         std::fs::create_dir_all(data.join(BUCKET))?;
         let proxy = S3Proxy::start(port)?;
         let output = File::create(&log)?;
-        let server = Command::new(program())
+        let server = Command::new("minio")
             .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
             .arg(&data)
             .env_clear()
@@ -101,7 +93,7 @@ impl Minio {
     /// When it fails, or [`crate::installed::python_clients`] are missing.
     pub fn call(&self, service: &str, operation: &str, arguments: &Value) -> Result<Value> {
         let endpoint = format!("http://127.0.0.1:{}", self.port);
-        let output = Command::new(target_dir().join("venv/bin/python"))
+        let output = Command::new(tools_dir().join("venv/bin/python"))
             .args(["-c", CALL, &endpoint, service, operation, &arguments.to_string()])
             .env_clear()
             .envs(self.environment())

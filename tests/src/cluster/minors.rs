@@ -10,9 +10,6 @@ use anyhow::{Result, ensure};
 
 use crate::tools::{pg_bin, pg_bin_of};
 
-/// Where `make install-pg15.18` puts that release, below `/opt/sixfold` or the target directory.
-const OLD_MINOR: &str = "pg15.18/usr/lib/postgresql/15/bin";
-
 thread_local! {
     static CHOSEN: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
 }
@@ -74,8 +71,7 @@ pub fn upgradable_to(major: u32) -> Result<Option<Minor>> {
 /// # Errors
 /// When the server under test cannot be read.
 pub fn old_minor() -> Result<Option<Minor>> {
-    let homes = [PathBuf::from("/opt/sixfold"), super::target_dir()];
-    let found = homes.iter().map(|home| home.join(OLD_MINOR)).find(|bin| bin.exists());
+    let found = std::env::var_os("SIXFOLD_PG15_18_BIN").map(PathBuf::from);
     let is_15 = server_contains(&pg_bin(), "(PostgreSQL) 15.")?;
     let Some(bin) = found.filter(|_| is_15) else {
         eprintln!("skipped: it needs PostgreSQL 15.18, from `make install-pg15.18`");

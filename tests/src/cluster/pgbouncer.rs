@@ -2,15 +2,12 @@
 
 use std::path::PathBuf;
 
-use super::{Options, target_dir};
-
-/// Where `make install-test` puts 1.24, below `/opt/sixfold` or the target directory.
-const UNPACKED_1_24: &str = "pgbouncer-1.24/usr/sbin/pgbouncer";
+use super::Options;
 
 /// A release of PgBouncer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PgBouncer {
-    /// Debian 12's, which is the system's own.
+    /// Debian 12's. `SIXFOLD_PGBOUNCER` can name it.
     V1_18,
     /// Debian 13's. `SIXFOLD_PGBOUNCER_1_24` can name it.
     V1_24,
@@ -27,12 +24,14 @@ impl PgBouncer {
     /// The path of its program.
     #[must_use]
     pub fn program(self) -> PathBuf {
-        if self == PgBouncer::V1_18 {
-            return PathBuf::from("/usr/sbin/pgbouncer");
-        }
-        let given = std::env::var_os("SIXFOLD_PGBOUNCER_1_24").map(PathBuf::from);
-        let own = Some(target_dir().join(UNPACKED_1_24)).filter(|path| path.exists());
-        given.or(own).unwrap_or_else(|| PathBuf::from("/opt/sixfold").join(UNPACKED_1_24))
+        let (variable, usual) = match self {
+            PgBouncer::V1_18 => ("SIXFOLD_PGBOUNCER", PathBuf::from("/usr/sbin/pgbouncer")),
+            PgBouncer::V1_24 => (
+                "SIXFOLD_PGBOUNCER_1_24",
+                super::tools_dir().join("pgbouncer-1.24/usr/sbin/pgbouncer"),
+            ),
+        };
+        std::env::var_os(variable).map_or(usual, PathBuf::from)
     }
 
     /// Says that the test is skipped if it is not.

@@ -23,6 +23,13 @@ pub fn target_dir() -> PathBuf {
     profile.to_owned()
 }
 
+/// Where `tools/install` unpacks the tests' tools.
+#[must_use]
+pub fn tools_dir() -> PathBuf {
+    let link = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target").join("tools");
+    link.canonicalize().unwrap_or(link)
+}
+
 /// Sends a signal to a process and all of its group.
 pub fn signal_group(leader: u32, signal: i32) {
     // SAFETY: killpg(2) touches no memory of ours.

@@ -1,6 +1,6 @@
 //! Debian hosts that boot with real systemd, in namespaces and cgroups of their own. Host N has the address 10.0.0.N.
 //!
-//! Their disks are copies of an image that `make install-test` builds with `tests/shell/build-host-image`. Everything is
+//! Their disks are copies of an image that `make install-hosts` builds with `tests/shell/build-host-image`. Everything is
 //! ended and removed when this is dropped.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{PATIENCE, is_root, target_dir, wait_for_exit};
+use super::{PATIENCE, is_root, tools_dir, wait_for_exit};
 use crate::Namespaces;
 
 const NETWORK: [(&str, &str); 5] = [
@@ -107,7 +107,7 @@ impl SystemdHosts {
     /// When a host does not boot.
     pub fn new(release: Debian) -> Result<Option<SystemdHosts>> {
         let images = std::env::var_os("SIXFOLD_HOST_IMAGES")
-            .map_or_else(|| target_dir().join("hosts"), PathBuf::from);
+            .map_or_else(|| tools_dir().join("hosts"), PathBuf::from);
         let (image, name) = (
             images.join(format!("{release:?}").to_lowercase()),
             format!("{PREFIX}{}", std::process::id()),

@@ -34,7 +34,7 @@ impl Clocks {
     pub fn new() -> Result<Option<Clocks>> {
         if !Path::new(LIBRARY).exists() {
             eprintln!(
-                "skipped: no {LIBRARY}; `make install-test` installs it (Debian's libfaketime)"
+                "skipped: no {LIBRARY}; `make install-suites` installs it (Debian's libfaketime)"
             );
             return Ok(None);
         }

@@ -22,14 +22,19 @@ pub fn pg_bin() -> PathBuf {
 /// When that version is not installed.
 pub fn pg_bin_of(major: u32) -> Result<PathBuf> {
     let given = std::env::var_os(format!("SIXFOLD_PG{major}_BIN")).map(PathBuf::from);
-    let own = crate::cluster::target_dir().join(format!("pg{major}/bin"));
     let roots = PathBuf::from(format!("/opt/sixfold/pg{major}/bin"));
     let debian = PathBuf::from(format!("/usr/lib/postgresql/{major}/bin"));
     given
-        .or_else(|| [roots, own, debian].into_iter().find(|bin| bin.join("postgres").exists()))
+        .or_else(|| [roots, debian].into_iter().find(|bin| bin.join("postgres").exists()))
         .with_context(|| {
             format!("PostgreSQL {major} is not installed; run `make install-pg{major}`")
         })
+}
+
+/// MariaDB's server: `SIXFOLD_MARIADBD`, else Debian's.
+#[must_use]
+pub fn mariadbd() -> PathBuf {
+    std::env::var_os("SIXFOLD_MARIADBD").unwrap_or("/usr/sbin/mariadbd".into()).into()
 }
 
 /// User and group to run PostgreSQL's programs as; `None` when this process need not change.

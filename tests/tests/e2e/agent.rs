@@ -130,6 +130,7 @@ fn a_cluster_outlives_its_agent_and_the_control_plane_pauses_wakes_and_is_delete
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn main_is_an_ordinary_cluster_and_dev_up_changes_only_what_it_is_told() -> Result<()> {
     let mut dev = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -176,6 +177,7 @@ fn shop_instance(dev: &Cluster) -> Result<SocketAddr> {
     Ok(named(&shop["instances"], "shop-1")?["address"].as_str().context("an address")?.parse()?)
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use super::*;
 

@@ -258,6 +258,7 @@ fn a_lost_cluster_is_restored_from_s3_to_moments_across_failover_and_growth() ->
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()> {
     let backups = tempfile::tempdir()?;
@@ -336,6 +337,7 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_corruption()
 -> Result<()> {
@@ -401,6 +403,7 @@ fn positions_and_a_dead_writers_last_commit_restore_and_a_scheduled_drill_finds_
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn changes_are_restored_from_saved_files_and_outlast_a_directory_that_goes_away() -> Result<()> {
     let backups = tempfile::tempdir()?;

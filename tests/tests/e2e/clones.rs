@@ -155,6 +155,7 @@ fn a_clone_under_load_with_a_node_down_is_cloned_again_and_outlives_both() -> Re
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_lazy_restore_serves_and_commits_while_its_bucket_fails_and_a_zone_is_lost() -> Result<()> {
     let backups = tempfile::tempdir()?;

@@ -111,6 +111,7 @@ fn balance(client: &mut Client) -> Result<(i64, i64)> {
     Ok((row.get(0), row.get(1)))
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_payment_whose_answer_was_lost_is_tried_again_and_not_made_twice() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;

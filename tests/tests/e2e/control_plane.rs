@@ -93,6 +93,7 @@ fn lead_elsewhere_during(
     Ok(leader)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn what_a_leader_began_another_finishes_and_commits_need_none() -> Result<()> {
     if !tests::installed::program("etcd") {
@@ -184,6 +185,7 @@ fn lose_the_leader(
     cluster.launch(leader)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn attachments_and_failovers_in_which_the_leader_dies_are_finished_by_another() -> Result<()> {
     if !tests::installed::program("etcd") {
@@ -243,6 +245,7 @@ fn attachments_and_failovers_in_which_the_leader_dies_are_finished_by_another() 
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn records_of_another_cluster_are_refused_by_name_and_left_alone() -> Result<()> {
     if !tests::installed::program("etcd") {

@@ -55,6 +55,7 @@ fn wait_for(what: &str, mut is_so: impl FnMut() -> Result<bool>) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn the_ledger_is_complete_after_the_store_is_rolled_back_and_after_it_is_deleted() -> Result<()> {
     let mut cluster = Cluster::up(Options::with(&["--group-size", "8MB"]))?;

@@ -98,6 +98,7 @@ fn check(cluster: &Cluster, ledger: Ledger) -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn every_structure_that_rots_on_a_running_node_is_found_and_mended_and_no_client_hears_of_it()
 -> Result<()> {
@@ -194,6 +195,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn yesterdays_segment_directories_put_back_are_noticed_and_rebuilt() -> Result<()> {
     let cluster = cluster(NEVER)?;
@@ -220,6 +222,7 @@ fn yesterdays_segment_directories_put_back_are_noticed_and_rebuilt() -> Result<(
     check(&cluster, ledger)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn yesterdays_whole_disk_put_back_is_refused_by_name_and_rebuilt_once_it_is_wiped() -> Result<()> {
     let cluster = cluster(NEVER)?;
@@ -256,6 +259,7 @@ fn is_down(status: &Value, name: &str) -> bool {
     processes.iter().any(|process| process["name"] == name && process["state"] == "down")
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn disks_swapped_between_two_nodes_are_refused_by_name() -> Result<()> {
     let cluster = cluster(NEVER)?;
@@ -290,6 +294,7 @@ fn disks_swapped_between_two_nodes_are_refused_by_name() -> Result<()> {
     check(&cluster, ledger)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_torn_tail_is_the_end_of_the_log_and_what_is_lost_before_it_is_rebuilt() -> Result<()> {
     let cluster = cluster(NEVER)?;
@@ -323,6 +328,7 @@ fn a_torn_tail_is_the_end_of_the_log_and_what_is_lost_before_it_is_rebuilt() -> 
     verify_segments(&cluster).map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn full_disks_on_up_to_three_nodes_cost_no_client_an_error_and_nothing_is_lost() -> Result<()> {
     let cluster = cluster(NEVER)?;
@@ -389,6 +395,7 @@ fn full(cluster: &Cluster) -> Vec<String> {
     full.filter_map(|node| Some(node["name"].as_str()?.to_owned())).collect()
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_write_or_a_sync_that_fails_once_ends_the_node_with_the_reason_and_costs_no_client_an_error()
 -> Result<()> {

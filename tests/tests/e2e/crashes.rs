@@ -42,6 +42,7 @@ fn numbers(client: &mut Client) -> Result<Vec<i32>> {
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_commit_that_none_to_all_nodes_have_when_the_writer_dies_is_there_or_not_and_stays_so()
 -> Result<()> {
@@ -84,6 +85,7 @@ fn a_commit_that_none_to_all_nodes_have_when_the_writer_dies_is_there_or_not_and
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_daemon_killed_under_a_living_postgres_comes_back_and_sessions_survive() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -110,6 +112,7 @@ fn a_daemon_killed_under_a_living_postgres_comes_back_and_sessions_survive() -> 
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn recovery_killed_at_random_moments_ends_right() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -131,6 +134,7 @@ fn recovery_killed_at_random_moments_ends_right() -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_killed_backend_is_postgres_own_crash_restart() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -151,6 +155,7 @@ fn a_killed_backend_is_postgres_own_crash_restart() -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -187,6 +192,7 @@ fn a_promotion_whose_daemon_dies_at_any_moment_loses_nothing() -> Result<()> {
 }
 
 /// The failed promotion leaves a timeline without any record of its server.
+#[cfg(feature = "suites")]
 #[test]
 fn a_replica_keeps_its_sessions_when_the_promotion_of_another_fails() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
@@ -207,6 +213,7 @@ fn a_replica_keeps_its_sessions_when_the_promotion_of_another_fails() -> Result<
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_replica_that_took_over_writes_on_when_its_daemon_alone_dies() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;

@@ -99,6 +99,7 @@ fn a_declaration_is_applied_corrected_after_a_failover_and_drops_only_on_request
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn postgres_parses_every_rule_that_can_be_declared() -> Result<()> {
     const NAMES: &str = "all|a,b|+g|\"a #,b\"|sameuser|replication|\"@f\"|é";

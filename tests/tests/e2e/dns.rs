@@ -173,6 +173,7 @@ fn a_client_that_knows_only_names_verifies_the_servers_and_outlives_the_writers_
     })
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use tests::cluster::signal;
 

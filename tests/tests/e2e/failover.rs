@@ -127,6 +127,7 @@ fn a_dead_writer_is_replaced_and_another_exchanged_while_readers_read_on() -> Re
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_reader_in_the_way_of_the_replay_does_not_hold_up_a_failover() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -164,6 +165,7 @@ fn refuses_writes(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_whose_daemon_dies_while_it_makes_way_writes_on_if_the_other_does_not_come() -> Result<()>
 {
@@ -190,6 +192,7 @@ fn a_writer_whose_daemon_dies_while_it_makes_way_writes_on_if_the_other_does_not
     })
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_transaction_under_way_has_time_to_finish_before_another_instance_writes() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -220,6 +223,7 @@ fn a_transaction_under_way_has_time_to_finish_before_another_instance_writes() -
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_that_hangs_or_is_cut_off_is_replaced_and_says_nothing_more() -> Result<()> {
     let network = Network::new()?;
@@ -261,6 +265,7 @@ fn a_writer_that_hangs_or_is_cut_off_is_replaced_and_says_nothing_more() -> Resu
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_whose_daemon_alone_is_dead_answers_nobody_once_another_writes() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -276,6 +281,7 @@ fn a_writer_whose_daemon_alone_is_dead_answers_nobody_once_another_writes() -> R
     question.was_never_answered()
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn fifteen_replicas_follow_a_failover_and_there_is_no_sixteenth() -> Result<()> {
     let small = ["--cache-size", "16MB", "--set", "shared_buffers=16MB"];
@@ -327,6 +333,7 @@ fn strike_server(instance: &Value, stroke: i32) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_replica_whose_postgres_hangs_takes_over_all_the_same_when_there_is_no_other() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
@@ -342,6 +349,7 @@ fn a_replica_whose_postgres_hangs_takes_over_all_the_same_when_there_is_no_other
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_replica_whose_postgres_hangs_while_it_takes_over_is_given_up_and_the_volume_opened_anew()
 -> Result<()> {
@@ -360,6 +368,7 @@ fn a_replica_whose_postgres_hangs_while_it_takes_over_is_given_up_and_the_volume
     successor(&cluster, "writer").map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -388,6 +397,7 @@ fn without_a_replica_a_dead_or_hung_postgres_is_opened_again_where_it_was() -> R
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way() -> Result<()> {
     let network = Network::new()?;
@@ -424,11 +434,13 @@ fn a_writer_and_its_successor_that_reach_control_but_only_three_nodes_make_way()
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_that_reaches_its_first_group_and_not_a_later_one_makes_way() -> Result<()> {
     cut_off_from_a_later_group(&[])
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_writer_that_reaches_only_its_first_group_and_no_control_plane_is_replaced() -> Result<()> {
     cut_off_from_a_later_group(&["control"])
@@ -484,6 +496,7 @@ fn crash_within_a_record(cluster: &Cluster, bytes: u32) -> Result<()> {
     anyhow::bail!("somebody else has flushed the log every time")
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_replica_keeps_its_sessions_when_it_takes_over_behind_a_record_that_a_crash_cut_off()
 -> Result<()> {

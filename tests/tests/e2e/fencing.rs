@@ -1,6 +1,7 @@
 //! One writer: a stopped writer that wakes up behind another one is refused and stopped, also when
 //! only the nodes can tell it. No log holds that up, and a server without a daemon can be ended.
 
+#[cfg(feature = "suites")]
 mod full;
 
 use std::net::TcpStream;
@@ -17,6 +18,7 @@ fn a_writer_that_slept_through_a_takeover_is_refused_and_its_postgres_stopped() 
     take_over_while_it_sleeps(true)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn the_nodes_alone_refuse_a_writer_that_slept_when_the_control_plane_is_dead() -> Result<()> {
     take_over_while_it_sleeps(false)
@@ -69,6 +71,7 @@ fn take_over_while_it_sleeps(control_lives: bool) -> Result<()> {
     second.stop()
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_server_that_was_silent_when_its_daemon_died_answers_with_the_next_one() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -101,6 +104,7 @@ fn a_server_that_was_silent_when_its_daemon_died_answers_with_the_next_one() -> 
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_server_whose_daemon_is_gone_refuses_clients_and_ends_when_it_is_told_to_quit() -> Result<()> {
     // No timeout may end a connection in the server's place.
@@ -133,6 +137,7 @@ fn a_server_whose_daemon_is_gone_refuses_clients_and_ends_when_it_is_told_to_qui
     ["a1", "b1", "c1"].iter().try_for_each(|node| cluster.kill(node, "CONT"))
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_failover_needs_no_log_and_its_lines_are_written_afterwards() -> Result<()> {
     let copy = tempfile::NamedTempFile::new()?;

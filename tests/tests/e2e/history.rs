@@ -78,6 +78,7 @@ impl Studies {
     }
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn each_level_keeps_its_promise_while_the_writer_is_killed_hangs_and_is_exchanged() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replicas", "2"]))?;
@@ -105,6 +106,7 @@ fn each_level_keeps_its_promise_while_the_writer_is_killed_hangs_and_is_exchange
     studies.check(&mut cluster.connect_when_ready()?)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn stock_postgresql_with_a_streaming_replica_keeps_the_same_promises() -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -166,6 +168,7 @@ fn is_long_fork(history: &History) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn writer_and_replica_may_show_two_commits_in_opposite_orders_as_stock_ones_do() -> Result<()> {
     // Stock: the commit waits for a synchronous replica that there is not.

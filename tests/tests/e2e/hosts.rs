@@ -141,6 +141,8 @@ fn systemd_has_no_complaint_about_the_units() -> Result<()> {
         // Where the program is installed there; what is wrong otherwise is said on standard error only.
         let program = sixfold_binary().display().to_string();
         let text = std::fs::read_to_string(&path)?.replace("/usr/local/bin/sixfold", &program);
+        // The tests' etcd is not installed either, and systemd only checks that there is a program.
+        let text = text.replace("/usr/bin/etcd", &program);
         let copy = units.path().join(name);
         std::fs::write(&copy, text)?;
         check.arg(copy);

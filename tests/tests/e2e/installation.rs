@@ -94,6 +94,7 @@ impl Drop for Installation {
     }
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn the_console_creates_inspects_restores_and_deletes_clusters() -> Result<()> {
     if !tests::installed::browser() {

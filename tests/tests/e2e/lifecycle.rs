@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use tests::tools::{amcheck, check_pgbench_sums, pgbench, pgbench_fingerprint};
 use tests::{Cluster, Options, rounds};
 
+#[cfg(feature = "suites")]
 #[test]
 fn pages_from_storage_alone_pass_amcheck_and_keep_every_row() -> Result<()> {
     let mut cluster = Cluster::up(Options::default())?;

@@ -39,6 +39,7 @@ fn node(cluster: &Cluster, name: &str) -> Result<Value> {
     nodes.into_iter().find(|node| node["name"] == name).with_context(|| format!("no {name}"))
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Result<()> {
     let cluster = with_spares("12")?;
@@ -72,6 +73,7 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn three_nodes_lost_for_good_are_replaced_and_writing_resumes_by_itself() -> Result<()> {
     let cluster = with_spares("12")?;
@@ -92,6 +94,7 @@ fn three_nodes_lost_for_good_are_replaced_and_writing_resumes_by_itself() -> Res
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn with_three_nodes_and_the_writer_lost_the_volume_opens_on_new_ones() -> Result<()> {
     let cluster = with_spares("12")?;
@@ -112,6 +115,7 @@ fn with_three_nodes_and_the_writer_lost_the_volume_opens_on_new_ones() -> Result
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_closed_volumes_copies_are_made_whole_though_four_disks_go_one_after_the_other() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--replace-after", "3"]))?;

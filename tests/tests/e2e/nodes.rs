@@ -45,6 +45,7 @@ fn an_az_is_lost_without_an_error_and_a_third_node_makes_commits_wait() -> Resul
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_node_that_was_down_fills_from_its_peers_without_a_writer() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -61,6 +62,7 @@ fn a_node_that_was_down_fills_from_its_peers_without_a_writer() -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_wiped_node_is_rebuilt_from_its_peers() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -79,6 +81,7 @@ fn a_wiped_node_is_rebuilt_from_its_peers() -> Result<()> {
     cluster.verify_volume().map(drop)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn every_node_killed_in_turn_under_load_costs_no_client_an_error() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -117,6 +120,7 @@ fn wait_for_refusal(cluster: &Cluster, missing: &str) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn with_four_of_six_lost_a_volume_does_not_open_says_why_and_is_whole_when_two_return() -> Result<()>
 {

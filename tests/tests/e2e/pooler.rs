@@ -178,11 +178,13 @@ fn fails_closed_and_keeps_its_limits(release: PgBouncer) -> Result<()> {
     settings::a_key_with_a_passphrase_is_served(&pooler)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn pgbouncer_1_18_fails_closed_and_keeps_its_limits() -> Result<()> {
     fails_closed_and_keeps_its_limits(PgBouncer::V1_18)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn pgbouncer_1_24_fails_closed_and_keeps_its_limits() -> Result<()> {
     if !tests::installed::postgresql(18) {
@@ -192,6 +194,7 @@ fn pgbouncer_1_24_fails_closed_and_keeps_its_limits() -> Result<()> {
     fails_closed_and_keeps_its_limits(PgBouncer::V1_24)
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use super::*;
 

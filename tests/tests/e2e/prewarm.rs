@@ -20,6 +20,7 @@ fn a_replica_and_a_wiped_writer_fetch_the_working_set() -> Result<()> {
     fetches_the_working_set(Options::with(&SETTINGS))
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn the_working_set_is_fetched_on_postgresql_18() -> Result<()> {
     fetches_the_working_set(crate::versions::options(18, &SETTINGS)?)

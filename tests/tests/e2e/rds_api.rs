@@ -44,7 +44,7 @@ fn run(program: &Path, script: &str, cluster: &Cluster, arguments: &[&str]) -> R
 }
 
 fn python(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
-    run(&repository("target/venv/bin/python"), "tests/python/rds/main.py", cluster, arguments)
+    run(&repository("target/tools/venv/bin/python"), "tests/python/rds/main.py", cluster, arguments)
 }
 
 fn chromium(cluster: &Cluster, suite: &str) -> Result<()> {
@@ -88,6 +88,7 @@ fn the_console_shows_a_lost_zone_and_boto3_manages_a_cluster() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn scripts_for_aurora_set_parameters_rename_copy_and_upgrade() -> Result<()> {
     let Some(_minor) = tests::cluster::minors::upgradable_to(18)? else { return Ok(()) };
@@ -97,6 +98,7 @@ fn scripts_for_aurora_set_parameters_rename_copy_and_upgrade() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_db_proxy_pools_a_cluster_through_a_blue_green_switchover() -> Result<()> {
     if tests::installed::python_clients() {
@@ -105,12 +107,13 @@ fn a_db_proxy_pools_a_cluster_through_a_blue_green_switchover() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use super::*;
 
     /// Where `make install-aws` puts the aws CLI and OpenTofu.
     fn tools() -> String {
-        repository("target/aws-tools").display().to_string()
+        repository("target/tools/aws-tools").display().to_string()
     }
 
     #[test]

@@ -125,6 +125,7 @@ impl Pages {
     }
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use serde_json::Value;
     use tests::Options;

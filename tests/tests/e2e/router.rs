@@ -157,6 +157,7 @@ fn clients_find_the_writer_wherever_it_is() -> Result<()> {
     second.stop()
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn tls_and_passwords_are_between_client_and_server() -> Result<()> {
     if !tests::installed::program("openssl") {

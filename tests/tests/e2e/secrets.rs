@@ -159,7 +159,7 @@ impl Installation {
         let (key, tests) = (self.json(&name)?, Path::new(env!("CARGO_MANIFEST_DIR")));
         let key =
             ["id", "secret"].map(|field| key["access_key"][field].as_str().unwrap_or_default());
-        let mut python = self.program(&tests.join("../target/venv/bin/python"));
+        let mut python = self.program(&tests.join("../target/tools/venv/bin/python"));
         python.env("HOME", self.dir.path()).arg(tests.join("python/installation.py"));
         run(python.arg("http://127.0.0.1:7381").args(key).args(step.split(' ')))
     }

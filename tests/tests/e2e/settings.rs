@@ -139,6 +139,7 @@ fn dead_rows(client: &mut Client, table: &str) -> Result<i64> {
     value(client, &format!("select pg_stat_get_dead_tuples('{table}'::regclass)"))
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_new_writer_knows_what_to_vacuum_and_has_usable_unlogged_sequences() -> Result<()> {
     let cluster = Cluster::up(Options::with(&["--set", "autovacuum_naptime=1"]))?;

@@ -104,6 +104,7 @@ fn prepare_backlog(port: u16) -> Result<Vec<String>> {
     Ok(backlog)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn slots_send_the_same_on_a_new_host_while_a_zone_is_lost() -> Result<()> {
     let cluster = logical(&[])?;
@@ -143,6 +144,7 @@ fn slots_send_the_same_on_a_new_host_while_a_zone_is_lost() -> Result<()> {
     })
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_promoted_replica_loads_the_slots_and_keeps_its_sessions() -> Result<()> {
     let cluster = logical(&["--replicas", "1"])?;
@@ -176,6 +178,7 @@ fn a_promoted_replica_loads_the_slots_and_keeps_its_sessions() -> Result<()> {
     })
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_slot_beyond_its_limit_is_lost_loudly_and_releases_its_log() -> Result<()> {
     let cluster = logical(&[])?;

@@ -141,6 +141,7 @@ pub(crate) fn check_agreement(run: impl Fn(&[&str]) -> Result<Value>) -> Result<
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn dev_start_returns_when_the_process_is_ready_has_failed_or_needs_another() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;

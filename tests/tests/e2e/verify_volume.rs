@@ -76,6 +76,7 @@ fn count(report: &Value, pointer: &str) -> u64 {
     report["counts"].pointer(pointer).and_then(Value::as_u64).unwrap_or(0)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn everything_that_is_in_the_volume_is_compared_and_the_same() -> Result<()> {
     let arguments = ["--set", "max_prepared_transactions=5", "--set", "track_commit_timestamp=on"];
@@ -206,6 +207,7 @@ fn what_is_changed_behind_the_server_s_back_is_found_and_named() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn under_load_pages_on_the_move_are_no_differences() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -229,6 +231,7 @@ fn under_load_pages_on_the_move_are_no_differences() -> Result<()> {
 
 /// A Gin index is logged when it is whole: until then storage knows an empty file. CREATE INDEX
 /// CONCURRENTLY holds no transaction id while it builds.
+#[cfg(feature = "suites")]
 #[test]
 fn an_index_that_is_being_built_is_no_difference() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;
@@ -257,6 +260,7 @@ fn an_index_that_is_being_built_is_no_difference() -> Result<()> {
     })
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn without_a_write_quorum_or_a_writer_it_says_that_it_cannot_tell() -> Result<()> {
     let cluster = Cluster::up(Options::default())?;

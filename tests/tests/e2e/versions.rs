@@ -1,5 +1,6 @@
 //! PostgreSQL 16 to 18, and data checksums. `make test PG=18` runs the other end-to-end tests on another version.
 
+#[cfg(feature = "suites")]
 mod minors;
 
 use anyhow::{Context as _, Result, ensure};
@@ -125,6 +126,7 @@ fn postgresql_18_survives_a_failover_and_a_wiped_cache() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use std::process::{Command, Stdio};
     use std::time::{Duration, Instant};

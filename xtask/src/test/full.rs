@@ -6,16 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 
+use super::choice::{self, Choice};
 use super::journal::{Entry, Journal};
-use super::plan::{self, Build, Job, Scope};
-use super::{Options, report, run_jobs};
+use super::plan::Job;
+use super::{Options, report, results, run_jobs};
 
 /// With the limit of one test, that keeps a part of tests under an hour.
 const STARTS_JOBS_FOR: Duration = Duration::from_secs(25 * 60);
 /// Each is a part. Long builds are parts of their own.
 const SUITES: &[&str] = &[
+    "make test-suite SUITE=debug TEST_FLAGS=--strict",
+    "make test-doc",
     "make test-version PG=16",
     "make test-version PG=17",
     "make test-version PG=18",
@@ -33,7 +36,6 @@ const SUITES: &[&str] = &[
     "make test-kubernetes ARGS=helm",
     "make test-kubernetes ARGS=gitops",
     "make test-kubernetes ARGS=fleet",
-    "make build",
     "make test-large",
     "make test-mariadb",
     "make test-postgres",
@@ -59,14 +61,18 @@ struct Run<'a> {
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
     let options = &Options { full: true, ..Options::parse(arguments)? };
     let revision = revision(root)?;
-    let build = plan::build(root)?;
-    let mut jobs = plan::jobs(root, &build, &[], Scope::Resumable)?;
+    let filters = match &options.choice {
+        Choice::Usual => &[][..],
+        Choice::Matching(words) => words,
+        _ => bail!("a full run takes filters, but not --suites, --changed or --slice"),
+    };
+    let mut jobs = choice::every_test(root, options.profile)?;
     let names = jobs.iter().map(|job| job.name.as_str()).chain(SUITES.iter().copied());
     let all = Vec::from_iter(names.map(str::to_owned));
     ensure!(BTreeSet::from_iter(&all).len() == all.len(), "two test binaries have the same name");
-    let chosen = choose(&all, &options.filters)?;
+    let chosen = choose(&all, filters)?;
 
-    let directory = build.directory.with_file_name("test-full");
+    let directory = results(root)?.join("test-full");
     std::fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
     let journal = Journal::open(&directory.join(format!("{revision}.jsonl")))?;
     let report = directory.join(format!("{revision}.md"));
@@ -77,7 +83,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
     let parts_left = options.parts.unwrap_or(usize::MAX);
     let mut run = Run { root, options, revision, all, journal, report, parts_left };
     for due in rounds {
-        run.tests(&build, jobs.extract_if(.., |job| due.contains(&&job.name)).collect())?;
+        run.tests(jobs.extract_if(.., |job| due.contains(&&job.name)).collect())?;
         for suite in due.iter().filter(|name| SUITES.contains(&name.as_str())) {
             run.suite(suite)?;
         }
@@ -145,14 +151,14 @@ impl Run<'_> {
             .with_context(|| format!("cannot write {}", self.report.display()))
     }
 
-    fn tests(&mut self, build: &Build, mut waiting: VecDeque<Job>) -> Result<()> {
+    fn tests(&mut self, mut waiting: VecDeque<Job>) -> Result<()> {
         while !waiting.is_empty()
             && let Some(part) = self.begin_part("tests")
         {
             let began = Instant::now();
             let next =
                 || (began.elapsed() < STARTS_JOBS_FOR).then(|| waiting.pop_front()).flatten();
-            run_jobs(build, self.options, next, |outcome| {
+            run_jobs(self.options, next, |outcome| {
                 let failure = report::complaints(&outcome, true).join("\n");
                 self.record(part, began, &outcome.name, failure)
             })?;

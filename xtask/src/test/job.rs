@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::plan::{Build, Job};
+use super::plan::Job;
 use super::scratch::Scratch;
 
 /// A test that takes longer hangs. It is above the limits of the harness and of the commands, which give better messages.
@@ -64,10 +64,10 @@ pub(super) struct Outcome {
 }
 
 impl Running {
-    pub(super) fn start(job: Job, build: &Build, scratch: &Scratch, full: bool) -> Result<Running> {
+    pub(super) fn start(job: Job, scratch: &Scratch, full: bool) -> Result<Running> {
         let Job { name, binary, mut command } = job;
         let (stdout, stderr) = (scratch.new_file(), scratch.new_file());
-        command.env("SIXFOLD_SHIM", &build.shim).env("TMPDIR", scratch.directory_for(&name));
+        command.env("TMPDIR", scratch.directory_for(&name));
         match full {
             true => command.env("SIXFOLD_TEST_FULL", "1"),
             false => command.env("SIXFOLD_TEST_CACHE", scratch.cache()),

@@ -31,6 +31,15 @@ pub(super) fn job(outcome: &Outcome) {
     }
 }
 
+pub(super) fn progress(finished: &[Outcome], total: usize, time: Duration) {
+    let failed = finished.iter().filter(|outcome| outcome.failure.is_some()).count();
+    println!(
+        "    Finished {} of {total} jobs in {} s; {failed} failed",
+        finished.len(),
+        time.as_secs()
+    );
+}
+
 /// Prints the end of a run, and writes all times to a file.
 pub(super) fn summary(outcomes: &[Outcome], time: Duration, times_file: &Path) -> Result<()> {
     let mut jobs: Vec<_> = outcomes.iter().collect();

@@ -9,9 +9,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
+use super::suites::is_within;
+
 const MEMORY: &str = "/dev/shm";
-/// What the largest test cluster takes, with room to spare.
-const BYTES_PER_JOB: u64 = 3 << 30;
 /// Short, because paths of Unix sockets may not exceed 107 bytes. The runner's process id follows.
 const PREFIX: &str = "sixfold-t";
 /// Jobs that always use a real file system: direct I/O, syncs, sparse files, a cluster's restart.
@@ -26,12 +26,12 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    /// Directories for so many jobs at a time.
-    pub(super) fn new(jobs: usize, may_use_memory: bool) -> Result<Scratch> {
+    /// Directories for jobs that take so many bytes at a time.
+    pub(super) fn new(bytes: u64, may_use_memory: bool) -> Result<Scratch> {
         let disk = create_in(&std::env::temp_dir())?;
         let mut scratch = Scratch { disk, memory: None, files: Cell::new(0) };
         if may_use_memory {
-            match in_memory(jobs as u64 * BYTES_PER_JOB) {
+            match in_memory(bytes) {
                 Ok(directory) => scratch.memory = Some(directory),
                 Err(why) => eprintln!("test files go to disk, which is slower: {why:#}"),
             }
@@ -42,7 +42,10 @@ impl Scratch {
 
     /// A job's `TMPDIR`.
     pub(super) fn directory_for(&self, job: &str) -> &Path {
-        self.memory.as_ref().filter(|_| !ON_DISK.contains(&job)).unwrap_or(&self.disk)
+        self.memory
+            .as_ref()
+            .filter(|_| !ON_DISK.iter().any(|name| is_within(job, name)))
+            .unwrap_or(&self.disk)
     }
 
     /// Where the tests of this run keep what they share.

@@ -97,6 +97,7 @@ fn pooled_on_postgresql_18(pgbouncer: PgBouncer, seeds: Range<u64>) -> Result<()
     run_with(pgbouncer, Site::pooled, seeds)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn pooled_endpoints_of_pgbouncer_1_18_admit_whom_the_server_admits() -> Result<()> {
     run_with(PgBouncer::V1_18, Site::pooled, 2..4)
@@ -107,16 +108,19 @@ fn pooled_endpoints_of_pgbouncer_1_24_admit_whom_the_server_admits() -> Result<(
     pooled_on_postgresql_18(PgBouncer::V1_24, 3..5)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn direct_endpoints_admit_whom_the_server_admits() -> Result<()> {
     run(Site::routed(true)?, 1..2)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_forwarding_replica_admits_whom_the_server_admits() -> Result<()> {
     run(Site::forwarding()?, 1..2)
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use super::*;
 

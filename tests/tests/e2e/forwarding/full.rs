@@ -49,7 +49,7 @@ fn pgbench_psycopg_and_jdbc_write_through_a_replica() -> Result<()> {
     eventually("alice writes", || client("psql", port, alice, &["-Xwc", INSERT]))?;
     cluster.connect()?.batch_execute("grant all on schema public to alice")?;
     let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut python = Command::new(sources.join("../target/venv/bin/python"));
+    let mut python = Command::new(sources.join("../target/tools/venv/bin/python"));
     python.arg(sources.join("python/forwarding.py"));
     let mut java = Command::new("java");
     java.args(["-cp", JDBC_DRIVER]).arg(sources.join("java/Forwarding.java"));
@@ -70,7 +70,7 @@ fn the_suites_of_psycopg_and_asyncpg_give_the_writers_results() -> Result<()> {
     let cluster = Cluster::up(super::pair::options())?;
     let ports = [cluster.port(), super::pair::replica_port(&cluster)?];
     let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let drivers = sources.join("../target/drivers");
+    let drivers = sources.join("../target/tools/drivers");
     let status = Command::new(drivers.join("venv/bin/python"))
         .arg(sources.join("python/forwarding_suites.py"))
         .arg(drivers)

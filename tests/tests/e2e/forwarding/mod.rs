@@ -1,10 +1,13 @@
 //! Write forwarding through a real replica, router and preload library. The `forward` crate tests the protocol.
 
+#[cfg(feature = "suites")]
 mod differential;
+#[cfg(feature = "suites")]
 mod full;
 mod pair;
 mod raw;
 mod state;
+#[cfg(feature = "suites")]
 mod tls;
 
 use std::io::{Read as _, Write as _};

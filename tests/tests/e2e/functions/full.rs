@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context as _;
 use tests::cluster::{
-    free_port_pair, open_to_everyone, signal, sixfold_binary, target_dir, wait_for_exit,
+    free_port_pair, open_to_everyone, signal, sixfold_binary, tools_dir, wait_for_exit,
 };
 
 use super::*;
@@ -103,7 +103,7 @@ fn follow_a_failover(
             std::thread::sleep(Duration::from_millis(200));
         }
     }
-    let output = Command::new(target_dir().join("venv/bin/python"))
+    let output = Command::new(tools_dir().join("venv/bin/python"))
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python/aws_wrapper.py"))
         .args([engine, &port.to_string()])
         .arg(sixfold_binary())
@@ -113,7 +113,7 @@ fn follow_a_failover(
         .env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", port + 1))
         .env("AWS_EC2_METADATA_DISABLED", "true")
         .output()
-        .context("run the Python of `make target/venv/installed`")?;
+        .context("run the Python of `make install-test`")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

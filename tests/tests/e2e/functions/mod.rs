@@ -11,6 +11,7 @@ use tests::hard::{column, run, value};
 use tests::tools::client_program;
 use tests::{Cluster, Options};
 
+#[cfg(feature = "suites")]
 mod full;
 
 const TOPOLOGY: &str = "select server_id || ':' || (session_id = 'MASTER_SESSION_ID')

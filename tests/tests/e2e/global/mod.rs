@@ -1,5 +1,6 @@
 //! Global databases: two regions of real processes, with proxies between them that can be cut.
 
+#[cfg(feature = "suites")]
 mod full;
 
 use std::sync::atomic::{AtomicBool, Ordering};

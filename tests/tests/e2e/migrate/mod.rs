@@ -1,7 +1,10 @@
 //! `import`, `volume upgrade` and `export`: a stock server's ledger comes through all three with nothing lost.
 
+#[cfg(feature = "suites")]
 mod command_line;
+#[cfg(feature = "suites")]
 pub(crate) mod full;
+#[cfg(feature = "suites")]
 mod logical;
 pub(crate) mod support;
 

@@ -24,7 +24,7 @@ fn repository() -> PathBuf {
 
 /// Runs one of `tests/python`'s programs; false if their environment is not installed.
 fn python(script: &str, arguments: &[&str]) -> Result<bool> {
-    let python = repository().join("target/venv/bin/python");
+    let python = repository().join("target/tools/venv/bin/python");
     if !has(&python.to_string_lossy()) {
         return Ok(false);
     }
@@ -64,7 +64,8 @@ fn kills_with_a_wiped_cache_lose_no_commit_and_no_ddl() -> Result<()> {
 
 #[test]
 fn pymysql_the_client_and_a_dump_work_through_the_router() -> Result<()> {
-    let Some(cluster) = up(&[], EVICT)?.filter(|_| has("/usr/bin/mariadb-dump")) else {
+    let Some(cluster) = up(&[], EVICT)?.filter(|_| tests::installed::program("mariadb-dump"))
+    else {
         return Ok(());
     };
     let (port, mut root) = (cluster.writer_port(), connect(cluster.writer_port())?);
@@ -262,7 +263,7 @@ fn pages_that_are_restored_from_saved_files_equal_the_volumes() -> Result<()> {
 
 #[test]
 fn the_same_nodes_hold_volumes_of_both_engines() -> Result<()> {
-    if !has("/usr/sbin/mariadbd") {
+    if !tests::installed::mariadb() {
         return Ok(());
     }
     let cluster = Cluster::up(tests::Options::default())?;
@@ -301,7 +302,7 @@ fn the_same_nodes_hold_volumes_of_both_engines() -> Result<()> {
 
 #[test]
 fn a_secondary_region_reads_and_takes_over() -> Result<()> {
-    if !has("/usr/sbin/mariadbd") {
+    if !tests::installed::mariadb() {
         return Ok(());
     }
     let regions = Regions::up(&["east", "west"], tests::Options::with(&["--engine", "mysql"]))?;

@@ -35,7 +35,7 @@ pub fn up(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Option<Clu
     let mut options = Options::with(&[&["--engine", "mysql"], &SMALL[..], arguments].concat());
     options.environment =
         environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-    has("/usr/sbin/mariadbd").then(|| Cluster::up(options)).transpose()
+    tests::installed::mariadb().then(|| Cluster::up(options)).transpose()
 }
 
 /// Retries until there is a result.

@@ -1,15 +1,24 @@
 //! The MySQL edition: stock MariaDB on a volume.
 
+#[cfg(feature = "suites")]
 mod differential;
+#[cfg(feature = "suites")]
 mod full;
 mod generated;
+#[cfg(feature = "suites")]
 mod handoff;
 pub(crate) mod harness;
+#[cfg(feature = "suites")]
 mod imports;
+#[cfg(feature = "suites")]
 mod migration;
+#[cfg(feature = "suites")]
 mod mixed;
+#[cfg(feature = "suites")]
 mod no_binlog;
+#[cfg(feature = "suites")]
 mod readers;
+#[cfg(feature = "suites")]
 mod replicas;
 mod service;
 pub(crate) mod tools;

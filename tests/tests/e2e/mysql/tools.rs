@@ -5,15 +5,17 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use tests::cluster::free_port_pair;
+use tests::tools::mariadbd;
 
 use super::harness::{Session, connect, has};
 
 /// `mariadbd` of a series; `None` if it is not installed.
 pub fn server(series: &str) -> Option<PathBuf> {
     let given = std::env::var(format!("SIXFOLD_MARIADBD_{}", series.replace('.', "_")));
-    let prefix =
-        if series == "10.11" { String::new() } else { format!("/opt/sixfold/mariadb-{series}") };
-    let path = given.unwrap_or(prefix + "/usr/sbin/mariadbd");
+    let path = given.unwrap_or_else(|_| match series {
+        "10.11" => mariadbd().display().to_string(),
+        _ => format!("/opt/sixfold/mariadb-{series}/usr/sbin/mariadbd"),
+    });
     has(&path).then(|| path.into())
 }
 
@@ -62,7 +64,7 @@ pub struct Stock {
 impl Stock {
     /// A new 10.11.
     pub fn create(data: &Path) -> Result<Stock> {
-        Stock::create_with(Path::new("/usr/sbin/mariadbd"), data)
+        Stock::create_with(&mariadbd(), data)
     }
 
     pub fn create_with(server: &Path, data: &Path) -> Result<Stock> {

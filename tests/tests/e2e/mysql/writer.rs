@@ -105,6 +105,7 @@ fn check_busy_pool(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn no_statement_stops_the_writer_or_keeps_the_volume_from_opening() -> Result<()> {
     let Some(server) = server("11.8") else { return Ok(()) };

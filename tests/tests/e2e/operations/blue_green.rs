@@ -108,6 +108,7 @@ fn green_is_upgraded_follows_and_takes_over_without_a_client_error() -> Result<(
     cluster.run("status").map(drop)
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use std::process::Command;
 
@@ -127,7 +128,7 @@ mod full {
             .into_iter()
             .flatten()
             .filter_map(|(name, value)| Some((name, value.as_str()?)));
-        let mut command = Command::new(tests::cluster::target_dir().join("aws-tools/bin/aws"));
+        let mut command = Command::new(tests::cluster::tools_dir().join("aws-tools/bin/aws"));
         command
             .env_clear()
             .envs(variables)

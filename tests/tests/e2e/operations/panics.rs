@@ -23,14 +23,11 @@ const VARIABLE: &str = "SIXFOLD_TEST_PANICS";
 struct Points(TempDir);
 
 impl Points {
-    fn new() -> Result<Option<Points>> {
-        if !cfg!(debug_assertions) {
-            eprintln!("skipped: a release build has no points to inject panics at");
-            return Ok(None);
-        }
+    fn new() -> Result<Points> {
+        ensure!(cfg!(debug_assertions), "a release build has no points to inject panics at");
         let dir = tempfile::tempdir()?;
         open_to_everyone(dir.path())?;
-        Ok(Some(Points(dir)))
+        Ok(Points(dir))
     }
 
     fn options(&self, arguments: &[&str]) -> Options {
@@ -74,8 +71,9 @@ fn panics(cluster: &Cluster, node: &str, job: &str) -> Result<f64> {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build: make test-suite SUITE=debug")]
 fn backup_and_metrics_are_retried_while_commits_go_on_and_the_store_stops_its_node() -> Result<()> {
-    let Some(points) = Points::new()? else { return Ok(()) };
+    let points = Points::new()?;
     let bucket = tempfile::tempdir()?;
     open_to_everyone(bucket.path())?;
     let url = format!("file://{}/backup", bucket.path().display());
@@ -133,9 +131,10 @@ impl Drop for NameServer {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build: make test-suite SUITE=debug")]
 fn the_name_server_outlives_panics_in_a_query_and_in_following_the_names() -> Result<()> {
     const SOA: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x02db\x04test\0\0\x06\0\x01";
-    let Some(points) = Points::new()? else { return Ok(()) };
+    let points = Points::new()?;
     let (dir, port) = (tempfile::tempdir()?, free_port_pair()?);
     let [listen, http] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
     // A control plane that hangs up.
@@ -176,8 +175,9 @@ mod full {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "needs a debug build: make test-suite SUITE=debug")]
     fn replication_is_retried_on_both_sides_while_commits_go_on() -> Result<()> {
-        let Some(points) = Points::new()? else { return Ok(()) };
+        let points = Points::new()?;
         let regions = Regions::up(&["east", "west"], points.options(&[]))?;
         let mut writer = regions.writer(0)?;
         run(&mut writer, "create table marks(point text)")?;

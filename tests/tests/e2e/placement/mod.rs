@@ -307,7 +307,7 @@ mod full {
     #[test]
     fn a_mariadb_replica_is_unfit_without_a_file_that_the_writer_has_for_a_function() -> Result<()>
     {
-        if !crate::mysql::harness::has("/usr/sbin/mariadbd") {
+        if !tests::installed::mariadb() {
             return Ok(());
         }
         let mut site = Site::start()?;
@@ -316,7 +316,10 @@ mod full {
             let base = site.path(&format!("{host}-usr"));
             run(Command::new("install").args(["-d", "-m755"]).arg(base.join("lib/mysql/plugin")))?;
             for folder in ["bin", "sbin", "share"] {
-                symlink(format!("/usr/{folder}"), base.join(folder))?;
+                symlink(
+                    tests::tools::mariadbd().with_file_name("..").join(folder),
+                    base.join(folder),
+                )?;
             }
             site.add_host(host, None, &[("SIXFOLD_MARIADBD", base.join("sbin/mariadbd"))])?;
         }

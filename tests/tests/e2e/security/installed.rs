@@ -387,11 +387,8 @@ mod full {
     }
 
     #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "needs a debug build: make test-suite SUITE=debug")]
     fn doctor_hears_of_a_name_servers_panic_through_its_host() -> Result<()> {
-        // Only a debug build has the point.
-        if !cfg!(debug_assertions) {
-            return Ok(());
-        }
         Installation::test(|site| {
             for host in FIRST {
                 site.boot(host, &[("SIXFOLD_TEST_PANICS", site.path(host, ""))])?;

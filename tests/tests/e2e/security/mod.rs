@@ -1,10 +1,14 @@
 //! Mutual TLS and authorisation between the processes. See `docs/deploy/security.md`.
 
 mod access;
+#[cfg(feature = "suites")]
 mod etcd;
+#[cfg(feature = "suites")]
 mod installed;
+#[cfg(feature = "suites")]
 mod rolling;
 pub mod tables;
+#[cfg(feature = "suites")]
 mod tenants;
 
 use std::sync::Arc;

@@ -87,6 +87,7 @@ fn a_released_dev_directory_opens_whole_and_keeps_its_json_routes_and_metrics() 
     outputs::check(&open_dev(&dir)?)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_released_deployment_over_etcd_opens_whole() -> Result<()> {
     if !tests::installed::program("etcd") {
@@ -118,6 +119,7 @@ fn check_release_refuses(release: &Build, node: &Path) -> Result<()> {
 }
 
 /// Unlike the archive, these have the release's caches and lock files, and etcd's own data.
+#[cfg(feature = "suites")]
 #[test]
 #[ignore = "needs the binaries of 0.1.0: make test-upgrade"]
 fn with_release_0_1_what_it_has_just_written_opens_in_place() -> Result<()> {

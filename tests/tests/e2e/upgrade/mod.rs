@@ -6,19 +6,24 @@
 
 mod archive;
 mod archived;
+#[cfg(feature = "suites")]
 mod backup;
 mod command_line;
 mod data;
 mod dev;
+#[cfg(feature = "suites")]
 mod engines;
 mod fixture;
 mod hosts;
 mod kubernetes;
+#[cfg(feature = "suites")]
 mod large_volume;
+#[cfg(feature = "suites")]
 mod mariadb;
 mod outputs;
 mod pooler;
 mod release;
+#[cfg(feature = "suites")]
 mod rolling;
 
 use std::io::{Read as _, Write as _};
@@ -167,6 +172,7 @@ fn released_file(name: &str) -> PathBuf {
 }
 
 /// Not a test: rewrites the files of 0.1.0 from its binaries.
+#[cfg(feature = "suites")]
 #[test]
 #[ignore = "rewrites committed files"]
 fn regenerate_0_1() -> Result<()> {
@@ -179,6 +185,7 @@ fn regenerate_0_1() -> Result<()> {
 }
 
 /// The same for the later releases.
+#[cfg(feature = "suites")]
 #[test]
 #[ignore = "rewrites committed files"]
 fn regenerate_later() -> Result<()> {

@@ -19,7 +19,7 @@ databases = [{ name = "postgres", owner = "postgres", extensions = [{ name = "pg
 "#;
 
 pub fn is_installed() -> bool {
-    tests::installed::program("/usr/sbin/pgbouncer")
+    tests::PgBouncer::V1_18.is_installed()
 }
 
 /// Gives the cluster `main` the role `web`, which needs this password.
@@ -86,6 +86,7 @@ fn check_mixed(instances: &Build, router: &Build) -> Result<()> {
     checked
 }
 
+#[cfg(feature = "suites")]
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_a_pool_serves_password_logins_for_instances_of_the_other_release() -> Result<()> {

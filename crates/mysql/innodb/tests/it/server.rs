@@ -80,7 +80,8 @@ fn kind(operation: &Operation<'_>) -> String {
 
 #[test]
 fn redo_gives_the_servers_own_pages_for_every_kind_of_record() {
-    compare(Path::new("/usr/sbin/mariadbd"));
+    let given = std::env::var("SIXFOLD_MARIADBD");
+    compare(Path::new(given.as_deref().unwrap_or("/usr/sbin/mariadbd")));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use compute::replica::origin::{Origin, connect, rows};
 use compute::supervise::{Server, ServerConfig};
 use registry::InstanceRole;
 
-use crate::common::{PG_BIN, leave_root};
+use crate::common::{leave_root, pg_bin};
 
 /// A stock server that listens on its socket only, and its directory.
 pub fn server(instance: &Path) -> (Server, ServerConfig) {
-    let scratch = Scratch::initdb(Path::new(PG_BIN), instance).expect("initdb");
+    let scratch = Scratch::initdb(&pg_bin(), instance).expect("initdb");
     fs::rename(scratch.path(), instance.join("pgdata")).expect("moved");
     fs::create_dir(scratch.path()).expect("for its removal");
     let config = ServerConfig {
-        pg_bin: PathBuf::from(PG_BIN),
+        pg_bin: pg_bin(),
         shim: None,
         instance: instance.to_owned(),
         listen: String::new(),
@@ -35,7 +35,7 @@ pub fn server(instance: &Path) -> (Server, ServerConfig) {
 /// `psql` at the relay, with more of a connection string.
 fn psql(port: u16, more: &str, statement: &str) -> Output {
     let plain = "host=127.0.0.1 sslmode=disable gssencmode=disable";
-    Command::new(Path::new(PG_BIN).join("psql"))
+    Command::new(pg_bin().join("psql"))
         .arg(format!("{plain} port={port} {more}"))
         .args(["-XAtc", statement])
         .output()

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use registry::InstanceRole;
 use types::{Epoch, EpochStart, GroupId, History, Lsn, PageKey, Span, Timeline};
 use wire::Change;
 
-use crate::common::{PG_BIN, leave_root};
+use crate::common::{leave_root, pg_bin};
 
 /// A volume in memory.
 #[derive(Default)]
@@ -62,7 +62,7 @@ impl Volume {
 }
 
 fn imported(directory: &Path) -> Volume {
-    let scratch = Scratch::initdb(Path::new(PG_BIN), directory).expect("initdb");
+    let scratch = Scratch::initdb(&pg_bin(), directory).expect("initdb");
     let (control, span, body) = last_checkpoint(scratch.path()).expect("a clean shutdown");
     let mut volume = Volume::default();
     let mut catalog = Catalog::new(1 << 30, [GroupId(0)]);
@@ -140,7 +140,7 @@ fn start(
     })
     .expect("a skeleton");
     let config = ServerConfig {
-        pg_bin: PathBuf::from(PG_BIN),
+        pg_bin: pg_bin(),
         shim: None,
         instance: instance.to_owned(),
         listen: "127.0.0.1".to_owned(),
@@ -162,7 +162,7 @@ fn history(entries: &[(u64, Lsn, u32)]) -> History {
 
 fn question(instance: &Path, port: u16, sql: &str) -> String {
     let config = ServerConfig {
-        pg_bin: PathBuf::from(PG_BIN),
+        pg_bin: pg_bin(),
         shim: None,
         instance: instance.to_owned(),
         listen: String::new(),

@@ -257,7 +257,7 @@ fn pass_over_the_second(first: usize) {
     assert!(attempt(overwrite(START, op::xlog::OVERWRITE_CONTRECORD)).is_err());
 }
 
-/// `cargo test --release -p sixfold-pgwal --test pgwal_it decoder:: -- --ignored --nocapture` prints the cost
+/// `cargo test --profile shipped -p sixfold-pgwal --test pgwal_it decoder:: -- --ignored --nocapture` prints the cost
 /// of a small record on the commit path: fed, decoded, its effects found.
 #[test]
 #[ignore = "a measurement"]

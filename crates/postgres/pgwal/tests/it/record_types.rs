@@ -16,7 +16,7 @@ const SEGMENT: u32 = 1 << 20;
 
 #[test]
 fn record_types_and_their_names_are_those_of_postgres() {
-    let bin = std::env::var("PGWAL_TEST_BIN").unwrap_or("/usr/lib/postgresql/15/bin".to_owned());
+    let bin = std::env::var("SIXFOLD_PG15_BIN").unwrap_or("/usr/lib/postgresql/15/bin".to_owned());
     let waldump = Path::new(&bin).join("pg_waldump");
     if !waldump.exists() {
         eprintln!("skipped: no PostgreSQL 15 in {bin}");

@@ -319,7 +319,8 @@ fn symbols(arguments: &[&str], file: &str) -> BTreeSet<String> {
 fn every_file_call_of_the_server_is_handled_or_harmless() {
     let scratch = tempfile::tempdir().expect("scratch");
     let library = common::library(scratch.path());
-    let imports = symbols(&["-D", "--undefined-only"], &format!("{}/postgres", common::BIN));
+    let imports =
+        symbols(&["-D", "--undefined-only"], &format!("{}/postgres", common::pg_bin().display()));
     let exports = symbols(&["-D", "--defined-only"], library.to_str().expect("utf-8"));
     let harmless: BTreeMap<&str, &str> = HARMLESS
         .iter()

@@ -11,7 +11,7 @@ pub fn judge_health(nodes: &Nodes) -> Result<()> {
             r#"kubectl get sfc/{name} -o yaml > "$DIR/resource.yaml"
             kubectl create configmap argocd-cm --dry-run=client -o yaml |
                 kubectl patch --local -f - --patch-file deploy/kubernetes/argocd-cm.yaml -o yaml > "$DIR/argocd-cm.yaml"
-            target/argocd/bin/argocd admin settings resource-overrides health "$DIR/resource.yaml" --argocd-cm-path "$DIR/argocd-cm.yaml""#
+            target/tools/argocd/bin/argocd admin settings resource-overrides health "$DIR/resource.yaml" --argocd-cm-path "$DIR/argocd-cm.yaml""#
         ))
     };
     let helm = |spec: &str| {
@@ -51,6 +51,6 @@ pub fn are_kept_out(nodes: &Nodes) -> Result<()> {
 
 pub fn scrape(nodes: &Nodes) -> Result<()> {
     nodes
-        .sh(r#"tests/shell/kubernetes/scrape target/prometheus/bin/prometheus "$DIR/prometheus""#)
+        .sh(r#"tests/shell/kubernetes/scrape target/tools/prometheus/bin/prometheus "$DIR/prometheus""#)
         .map(drop)
 }

@@ -1,7 +1,7 @@
 //! What the releases from 0.2.0 on left behind when they were killed opens whole, and their outputs are still there.
 //!
 //! A fixture is an archive in a release's directory. Beside it are the lines of [`outputs`] that the release itself showed
-//! when it opened that archive. `make test` tours only the last release's archives, and expects the lines of all releases there.
+//! when it opened that archive. A quick run tours only the last release's archives, and expects the lines of all releases there.
 
 mod blue_green;
 mod global;
@@ -170,16 +170,19 @@ pub fn regenerate(release: Release, parts: &str) -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn postgresql_18_with_a_clone_and_a_snapshot_opens_whole_and_keeps_its_interfaces() -> Result<()> {
     postgresql::FIXTURE.check(Release::LAST)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn mariadb_on_an_encrypted_store_opens_whole() -> Result<()> {
     mariadb::FIXTURE.check(Release::LAST)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_global_database_opens_whole_and_switches_over() -> Result<()> {
     global::FIXTURE.check(Release::LAST)
@@ -190,18 +193,21 @@ fn an_installation_with_clusters_opens_whole() -> Result<()> {
     installation::FIXTURE.check(Release::LAST)
 }
 
+#[cfg(feature = "suites")]
 #[test]
 fn a_pooled_cluster_opens_whole_and_finishes_its_blue_green_deployment() -> Result<()> {
     blue_green::FIXTURE.check(Release::LAST)
 }
 
 /// It has backup format 2, which only 0.3.0 wrote.
+#[cfg(feature = "suites")]
 #[test]
 fn postgresql_and_its_backup_from_0_3_open_whole() -> Result<()> {
     postgresql::FIXTURE.check_data(Release::V0_3)
 }
 
 /// These two have the formats that only 0.2.0 wrote: backup 1, plain and encrypted, and its SQL functions.
+#[cfg(feature = "suites")]
 #[test]
 fn both_engines_and_their_backups_from_0_2_open_whole() -> Result<()> {
     postgresql::FIXTURE.check_data(Release::V0_2)?;
@@ -209,6 +215,7 @@ fn both_engines_and_their_backups_from_0_2_open_whole() -> Result<()> {
 }
 
 /// Unlike the archives, these have the release's caches, certificates and lock files.
+#[cfg(feature = "suites")]
 #[test]
 #[ignore = "needs the release's binaries: make test-upgrade"]
 fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
@@ -231,6 +238,7 @@ fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
     })
 }
 
+#[cfg(feature = "suites")]
 mod full {
     use super::*;
 

@@ -3,7 +3,9 @@
 #![expect(unsafe_code, reason = "giving up root is a foreign call")]
 
 /// Where its programs are.
-pub const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
+pub fn pg_bin() -> std::path::PathBuf {
+    std::env::var_os("SIXFOLD_PG15_BIN").unwrap_or("/usr/lib/postgresql/15/bin".into()).into()
+}
 
 /// PostgreSQL refuses root; the whole test process becomes its usual user.
 pub fn leave_root() {

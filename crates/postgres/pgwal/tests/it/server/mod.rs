@@ -1,5 +1,5 @@
 //! A throw-away PostgreSQL 15 server, to make real WAL. Tests that need it pass with a note where
-//! its binaries are not installed (`PGWAL_TEST_BIN` names another directory).
+//! its binaries are not installed (`SIXFOLD_PG15_BIN` names another directory).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn run(command: &mut Command) -> String {
 impl Server {
     /// A new cluster with small segments, not started; `None` without binaries.
     pub fn init(settings: &str) -> Option<Server> {
-        let bin = std::env::var_os("PGWAL_TEST_BIN")
+        let bin = std::env::var_os("SIXFOLD_PG15_BIN")
             .map_or_else(|| PathBuf::from("/usr/lib/postgresql/15/bin"), PathBuf::from);
         if !bin.join("postgres").exists() {
             eprintln!("skipped: no PostgreSQL 15 in {}", bin.display());

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 
 use seam::{Board, Claimant, FileKind, Instance, Map, Mode, Reply, Request, SegmentName, socket};
 
-pub const BIN: &str = "/usr/lib/postgresql/15/bin";
+pub fn pg_bin() -> std::path::PathBuf {
+    std::env::var_os("SIXFOLD_PG15_BIN").unwrap_or("/usr/lib/postgresql/15/bin".into()).into()
+}
 
 /// The user that PostgreSQL runs as: the one of the package when we are root.
 fn user() -> Option<(u32, u32)> {
@@ -101,7 +103,7 @@ impl World {
             own(&directory);
         }
         let store = path.join("store/pgdata");
-        run(as_user(format!("{BIN}/initdb"))
+        run(as_user(pg_bin().join("initdb"))
             .args(["-A", "trust", "-U", "postgres", "--no-sync", "-D"])
             .arg(&store));
         let text = path.join("instance");
@@ -274,7 +276,7 @@ impl World {
             .append(true)
             .open(self.root.path().join("log"))
             .expect("log");
-        let mut command = as_user(format!("{BIN}/postgres"));
+        let mut command = as_user(pg_bin().join("postgres"));
         command.arg("-D").arg(self.pgdata()).arg("-k").arg(self.root.path().join("run"));
         for setting in [
             &format!("port={}", self.port),
@@ -311,7 +313,7 @@ impl World {
     }
 
     pub fn client(&self, program: &str) -> Command {
-        let mut command = as_user(format!("{BIN}/{program}"));
+        let mut command = as_user(pg_bin().join(program));
         command.args(["-h".as_ref(), self.root.path().join("run").as_os_str()]);
         command.args(["-p", &self.port.to_string(), "-U", "postgres"]);
         command
