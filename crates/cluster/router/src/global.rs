@@ -133,6 +133,16 @@ impl Shared {
         let is_member =
             |primary: &&Primary| own.is_some_and(|own| primary.config.region(own).is_some());
         let writer = state.primary.as_ref().filter(is_member).map(Primary::server);
+        if let Some((known, view)) = self.known.upgrade().zip(view)
+            && let Some((its_writer, daemon)) =
+                view.primary_writer().zip(view.primary_writer_daemon())
+            && state
+                .primary
+                .as_ref()
+                .is_some_and(|primary| primary.writer.as_ref() == Some(its_writer))
+        {
+            known.tell_global_daemon(&its_writer.endpoint, daemon);
+        }
         if let Some(known) = self.known.upgrade().filter(|_| writer != state.told) {
             state.told.clone_from(&writer);
             known.tell_global_writer(writer);

@@ -32,6 +32,8 @@ struct Told {
     servers: Endpoints,
     /// The writer of a global database, which takes the place of this region's.
     global_writer: Option<ServerAt>,
+    /// The addresses of that writer and of its daemon.
+    global_daemon: Option<(String, String)>,
     /// The addresses of servers that are to get no new session.
     avoided: Vec<String>,
 }
@@ -44,6 +46,17 @@ impl Known {
 
     pub(crate) fn tell_global_writer(&self, writer: Option<ServerAt>) {
         self.publish(|told| told.global_writer = writer);
+    }
+
+    pub(crate) fn tell_global_daemon(&self, server: &str, daemon: &str) {
+        env::lock(&self.told).global_daemon = Some((server.to_owned(), daemon.to_owned()));
+    }
+
+    /// The addresses of the global writer and of its daemon. They are known even while this region's control plane is down.
+    pub(crate) fn global_daemon(&self) -> Option<(String, String)> {
+        let told = env::lock(&self.told);
+        let writer = told.global_writer.as_ref()?;
+        told.global_daemon.clone().filter(|(server, _)| *server == writer.address)
     }
 
     pub(crate) fn avoid(&self, addresses: Vec<String>) {

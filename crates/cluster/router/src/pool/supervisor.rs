@@ -76,6 +76,7 @@ pub(super) struct Supervisor {
     gate: Arc<Gate>,
     directory: watch::Sender<Directory>,
     daemons: Daemons,
+    primary: Option<pooling::PrimaryRegion>,
     source: Source,
     running: Option<(PgBouncer, Logins)>,
     stuck: Stuck,
@@ -89,6 +90,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     pub fn new(site: Site, gate: Arc<Gate>, directory: watch::Sender<Directory>) -> Supervisor {
         Supervisor {
+            primary: None,
             daemons: Daemons::new(Arc::clone(&site.seats)),
             site,
             gate,
@@ -162,10 +164,17 @@ impl Supervisor {
         let servers = Arc::clone(&known.servers().borrow());
         let forwards = wanted.forwards_writes && *self.site.wish != Wish::Writer;
         let mut writer = Writer { server: servers.writer.clone(), is_region_silent: false };
+        // A control plane that has restarted knows no writer until it hears from the primary region.
+        self.primary = match (wanted.primary.clone(), self.primary.take()) {
+            (Some(new), Some(old)) if new.is_silent && new.writer.address.is_empty() => {
+                Some(pooling::PrimaryRegion { is_silent: true, ..old })
+            }
+            (new, _) => new,
+        };
         let mut daemons = wanted.daemons.clone();
         self.daemons.outdated_writer = None;
         if let Some(primary) =
-            wanted.primary.clone().filter(|_| forwards || *self.site.wish == Wish::Writer)
+            self.primary.clone().filter(|_| forwards || *self.site.wish == Wish::Writer)
         {
             let address = primary.writer.address.clone();
             match primary.daemon {
@@ -173,6 +182,10 @@ impl Supervisor {
                 None => self.daemons.outdated_writer = Some(address),
             }
             writer = Writer { server: Some(primary.writer), is_region_silent: primary.is_silent };
+        }
+        if let Some((server, daemon)) = known.global_daemon() {
+            self.daemons.outdated_writer.take_if(|outdated| *outdated == server);
+            daemons.entry(server).or_insert(daemon);
         }
         self.daemons.follow(&daemons, replicas_only);
         if replicas_only {
