@@ -71,7 +71,7 @@ clean:
 # Tests, which docs/internals/testing.md describes
 
 .PHONY: test test-suite test-changed test-slice test-full test-version test-groups test-large test-install test-doc test-model test-instructions
-TEST = tools/run $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(if $(FULL),--full) $(if $(DEBUG),--debug) $(TEST_FLAGS)
+TEST = @tools/run $(CARGO) xtask test $(if $(JOBS),--jobs $(JOBS)) $(if $(FULL),--full) $(if $(DEBUG),--debug) $(TEST_FLAGS)
 BUILD_TESTS = $(CARGO) build $(ONE_BUILD) $(SUITES) --lib --bin sixfold --bin sixfold-operator
 IGNORED_TESTS = tools/run $(CARGO) test $(ONE_BUILD) $(SUITES) --test e2e -- --ignored
 MINUTES ?= 3
@@ -83,7 +83,7 @@ test-suite: install-suites
 	$(TEST) --suites '$(SUITE)'
 
 test-changed: install-suites
-	$(TEST) --changed '$(or $(SINCE),HEAD)'
+	$(TEST) --changed '$(or $(SINCE),$(error Name a commit, as in SINCE=main or SINCE=HEAD))'
 
 test-slice: install-suites
 	$(TEST) --slice $(MINUTES)
@@ -133,7 +133,8 @@ test-postgres: install install-bzip2 $(if $(filter-out 15,$(PG)),install-bison i
 
 test-mariadb: install install-mysql build
 	@tools/install venv mariadb-11.8 mariadb-test mariadb-test-11.8
-	$(MARIADB_SUITE) --packages target/tools/mariadb-test --report target/mariadb-suite.txt $(ARGS)
+	$(MARIADB_SUITE) --packages target/tools/mariadb-test --report target/mariadb-suite.txt \
+	  --server "$$(tools/run printenv SIXFOLD_MARIADBD || echo /usr/sbin/mariadbd)" $(ARGS)
 	$(MARIADB_SUITE) --packages target/tools/mariadb-test-11.8 --report target/mariadb-suite-11.8.txt \
 	  --server "$$(tools/run printenv SIXFOLD_MARIADBD_11_8)" $(ARGS)
 

@@ -11,6 +11,9 @@ from_debian() {
 from_server() {
     from_debian
     "$home/$file" --version
+    # Sixfold looks here by itself.
+    ln -sfn "$home/${file%/bin/*}" "$servers/$name"
+    echo "For psql and the other clients: export PATH=$servers/$name/bin:\$PATH"
 }
 
 # Without the packages' dependencies.
@@ -70,6 +73,17 @@ from_conda() {
     use_micromamba
     micromamba create --yes --quiet --prefix "$home" --channel conda-forge "${packages[@]}"
     chmod -R a+rX "$home"
+}
+
+# Debian's npm does not run from another directory.
+from_node() {
+    if [ "$EUID" != 0 ] || command -v micromamba >/dev/null; then
+        from_conda
+    else
+        install_on_system npm
+        mkdir -p "$home/bin"
+        ln -s /usr/bin/npm "$home/$file"
+    fi
 }
 
 from_kubernetes() {

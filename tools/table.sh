@@ -18,7 +18,7 @@ select_row() {
 # Whether the selected tool is in its usual place on this machine, or the user has named one.
 is_on_machine() {
     case $variable in
-        PATH) command -v "${file##*/}" >/dev/null && return ;;
+        PATH) type -P "${file##*/}" >/dev/null && return ;;
         SIXFOLD_PG15_BIN) [ -z "${SIXFOLD_PG15_BIN:-}${SIXFOLD_PG_BIN:-}" ] || return 0 ;;
         SIXFOLD_*) [ -z "${!variable:-}" ] || return 0 ;;
     esac

@@ -11,8 +11,11 @@ export SIXFOLD_PG$(PG)_BIN ?= $(PACKAGED:/postgres=)
 endif
 endif
 
+# A server that will have a user's data must outlast `make clean`. Benchmarks compare with installed servers.
+FOR_USE := $(if $(filter run bench install install-pg% install-mysql install-mariadb-11.8,$(MAKECMDGOALS)),--for-use)
+
 install:
-	@tools/install $(if $(filter run install,$(MAKECMDGOALS)),--for-use) compiler $(SERVER)
+	@tools/install $(FOR_USE) compiler $(SERVER)
 
 # Tests that lack a tool are skipped, and named at the end. That fails `make ci` and `make test-full`.
 install-test: install
@@ -27,11 +30,11 @@ TOOLS_host-packages := nspawn debootstrap
 TOOLS_image-tools := image
 TOOLS_jdbc := java jdbc
 TOOLS_kubernetes := k8s ip openssl curl etcd nft
-TOOLS_mariadb-11.8 := --for-use mariadb-11.8
-TOOLS_mysql := --for-use mariadb
-TOOLS_pg16 := --for-use pg16
-TOOLS_pg17 := --for-use pg17
-TOOLS_pg18 := --for-use pg18
+TOOLS_mariadb-11.8 := $(FOR_USE) mariadb-11.8
+TOOLS_mysql := $(FOR_USE) mariadb
+TOOLS_pg16 := $(FOR_USE) pg16
+TOOLS_pg17 := $(FOR_USE) pg17
+TOOLS_pg18 := $(FOR_USE) pg18
 TOOLS_proxies := --optional proxies
 TOOLS_test-packages := etcd ip nft xfs openssl curl rum faketime locales pgbouncer
 install-bench install-ci: install

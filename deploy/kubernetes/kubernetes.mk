@@ -13,7 +13,9 @@ image: install-image-tools
 	$(MAKE) --no-print-directory image-files PROFILE=shipped
 	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix $(TARGET_DIR)/shipped/,$(IMAGE_FILES))
 
-test-kubernetes: install install-mariadb install-kubernetes install-image-tools install-pg16 install-argocd install-prometheus release-0.3.0 last-release
+test-kubernetes: install install-mariadb install-kubernetes install-image-tools install-argocd install-prometheus release-0.3.0 last-release
+# The image has this server at the same path.
+	@env -u SIXFOLD_PG16_BIN tools/install --for-use pg16
 	$(BUILD_TESTS)
 	$(WITH_RELEASE) kubernetes::full::$(ARGS)
 

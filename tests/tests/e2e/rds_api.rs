@@ -24,12 +24,12 @@ fn cluster(arguments: &[&str]) -> Result<(Cluster, tempfile::TempDir)> {
 
 /// Runs a script of cases. No setting of the user's reaches AWS's clients.
 fn run(program: &Path, script: &str, cluster: &Cluster, arguments: &[&str]) -> Result<()> {
-    let passed = ["PATH", "TMPDIR", "SIXFOLD_PG_BIN", "SIXFOLD_CHROMIUM", "SIXFOLD_SCREENSHOTS"];
+    let is_passed = |name: &str| ["PATH", "TMPDIR"].contains(&name) || name.starts_with("SIXFOLD_");
     let output = Command::new(program)
         .args([repository(script), sixfold_binary(), cluster.data_dir()])
         .args(arguments)
         .env_clear()
-        .envs(passed.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .envs(std::env::vars().filter(|(name, _)| is_passed(name)))
         .env("HOME", cluster.data_dir().join("run"))
         .envs([("AWS_EC2_METADATA_DISABLED", "true"), ("PYTHONDONTWRITEBYTECODE", "1")])
         .output()

@@ -158,19 +158,8 @@ impl Choice {
                 lists.plan_suites(root, &lists.suites.named(names)?, profile, is_full)
             }
             Choice::Changed(commit) => {
-                let files = git(
-                    root,
-                    &[
-                        "diff",
-                        "-z",
-                        "--name-only",
-                        "--no-renames",
-                        "--end-of-options",
-                        commit,
-                        "--",
-                    ],
-                )? + &git(root, &["ls-files", "-z", "--others", "--exclude-standard"])?;
-                let files = Vec::from_iter(files.split_terminator('\0'));
+                let files = affected_files(root, commit)?;
+                let files = Vec::from_iter(files.iter().map(String::as_str));
                 lists.plan_suites(root, &lists.suites.covering(&files), profile, is_full)
             }
             Choice::Slice(_) => {
@@ -214,6 +203,27 @@ pub(crate) fn list(root: &Path) -> Result<String> {
     }
     lines.sort();
     Ok(lines.concat())
+}
+
+/// The files that have changed since a commit, and the end-to-end tests that import or read one of them.
+fn affected_files(root: &Path, commit: &str) -> Result<Vec<String>> {
+    let changed = git(
+        root,
+        &["diff", "-z", "--name-only", "--no-renames", "--end-of-options", commit, "--"],
+    )? + &git(root, &["ls-files", "-z", "--others", "--exclude-standard"])?;
+    let mut files = Vec::from_iter(changed.split_terminator('\0').map(str::to_owned));
+    let mentions = Vec::from_iter(files.iter().map(|file| {
+        suites::module_of(file).map_or_else(|| file.clone(), |module| format!("crate::{module}"))
+    }));
+    for source in git(root, &["ls-files", "-z", suites::END_TO_END_SOURCES])?.split_terminator('\0')
+    {
+        // A deleted file is among the changed ones already.
+        let text = std::fs::read_to_string(root.join(source)).unwrap_or_default();
+        if mentions.iter().any(|mention| text.contains(mention)) {
+            files.push(source.to_owned());
+        }
+    }
+    Ok(files)
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Result<String> {

@@ -17,7 +17,8 @@ use super::{Options, report, results, run_jobs};
 const STARTS_JOBS_FOR: Duration = Duration::from_secs(25 * 60);
 /// Each is a part. Long builds are parts of their own.
 const SUITES: &[&str] = &[
-    "make test-suite SUITE=debug TEST_FLAGS=--strict",
+    "make test-suite SUITE=debug FULL=1 TEST_FLAGS=--strict",
+    "make test DEBUG=1 TEST_FLAGS=--strict",
     "make test-doc",
     "make test-version PG=16",
     "make test-version PG=17",

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 pub(super) const FILE: &str = "tests/suites.txt";
 /// The suite that has a debug build.
 const DEBUG: &str = "debug";
-const END_TO_END_SOURCES: &str = "tests/tests/e2e/";
+pub(super) const END_TO_END_SOURCES: &str = "tests/tests/e2e/";
 
 #[derive(Debug, Default)]
 pub(super) struct Suite {
@@ -25,6 +25,11 @@ pub(super) fn is_within(test: &str, name: &str) -> bool {
     test.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
+/// The module of end-to-end tests that a file belongs to.
+pub(super) fn module_of(file: &str) -> Option<&str> {
+    file.strip_prefix(END_TO_END_SOURCES)?.split(['/', '.']).next()
+}
+
 impl Suite {
     pub fn is_debug(&self) -> bool {
         self.name == DEBUG
@@ -35,9 +40,7 @@ impl Suite {
     }
 
     fn covers(&self, file: &str) -> bool {
-        let module =
-            file.strip_prefix(END_TO_END_SOURCES).and_then(|rest| rest.split(['/', '.']).next());
-        module.is_some_and(|module| self.has(&format!("e2e::{module}")))
+        module_of(file).is_some_and(|module| self.has(&format!("e2e::{module}")))
             || self.covers.iter().any(|folder| Path::new(file).starts_with(folder))
     }
 }
