@@ -54,6 +54,7 @@ from_old_minor() {
 
 # Debian's own launcher and font configuration have absolute paths.
 from_browser() {
+    [ -d console/node_modules ] || fail "Missing: console/node_modules, which drives the browser."
     read_lists
     download_with_dependencies "${packages[@]}" chromium-common
     unpack_downloads
