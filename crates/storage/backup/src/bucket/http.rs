@@ -16,7 +16,7 @@ use object_store::client::{
 };
 use ureq::AsSendBody;
 use ureq::http::request::Parts;
-use ureq::http::{HeaderMap, Request, Response};
+use ureq::http::{HeaderMap, Request, Response, StatusCode};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::errors::{Cause, Failure};
@@ -60,10 +60,18 @@ pub(super) struct Transport {
     /// For this host and its link-local credential services, which no proxy can reach.
     direct: ureq::Agent,
     learned: Arc<Mutex<Learned>>,
+    repeats: bool,
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
+}
+
+/// Whether the server that has sent this answer has storage classes that cannot be read at once. Google's ARCHIVE can be,
+/// and MinIO's classes are the names that its user has given to tiers.
+pub(super) fn has_archive_classes(headers: &HeaderMap) -> bool {
+    let is_minio = header(headers, "server").is_some_and(|name| name.starts_with("MinIO"));
+    !is_minio && !headers.contains_key("x-guploader-uploadid")
 }
 
 impl Signs {
@@ -74,10 +82,8 @@ impl Signs {
         {
             self.expiration = Some(one_line(when));
         }
-        // Google's class ARCHIVE can be read at once.
-        let is_google = headers.contains_key("x-guploader-uploadid");
-        self.is_archived |=
-            !is_google && header(headers, "x-amz-storage-class").is_some_and(is_archive);
+        self.is_archived |= has_archive_classes(headers)
+            && header(headers, "x-amz-storage-class").is_some_and(is_archive);
         self.is_versioned |= header(headers, "x-amz-version-id").is_some_and(|id| id != "null");
     }
 }
@@ -110,7 +116,11 @@ impl Transport {
                 .timeout_global(Some(REQUEST_TIMEOUT))
         };
         let (proxied, direct) = (config().build(), config().proxy(None).build());
-        Ok(Transport { proxied: proxied.into(), direct: direct.into(), learned })
+        Ok(Transport { proxied: proxied.into(), direct: direct.into(), learned, repeats: true })
+    }
+
+    pub fn without_repeats(&self) -> Transport {
+        Transport { repeats: false, ..self.clone() }
     }
 
     /// Makes a request until it succeeds or is given up. Every request here may be repeated.
@@ -125,7 +135,7 @@ impl Transport {
                 Ok(response) => return Ok(response),
                 Err(cause) => cause,
             };
-            let pause = tries.after(&cause, begun.elapsed());
+            let pause = tries.after(&cause, begun.elapsed()).filter(|_| self.repeats);
             let failure =
                 Failure { server: server.to_owned(), is_for_credentials: !is_signed, cause };
             let Some(pause) = pause else { return Err(failure) };
@@ -154,6 +164,15 @@ impl Transport {
             ureq::Error::Io(error) => Cause::Network(one_line(&error.to_string())),
             error => Cause::Network(one_line(&error.to_string())),
         })?;
+        let is_listing = head
+            .uri
+            .query()
+            .is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
+        if response.status() == StatusCode::OK
+            && let Some(refusal) = Refusal::despite_success(is_listing, response.body())
+        {
+            return Err(Cause::Refused(refusal));
+        }
         let signs = &mut lock(&self.learned).signs;
         signs.note(response.headers());
         if response.status().is_success() {

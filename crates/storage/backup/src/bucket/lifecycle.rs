@@ -216,9 +216,14 @@ fn below(prefix: &str, name: &str) -> String {
 }
 
 impl Lifecycle {
-    pub fn parse(xml: &[u8]) -> Result<Lifecycle, String> {
+    pub fn parse(xml: &[u8], has_archive_classes: bool) -> Result<Lifecycle, String> {
         let rules = match from_reader::<_, Document<Rule>>(xml) {
-            Ok(amazon) => amazon.rules.into_iter().filter_map(Rule::effect).collect(),
+            Ok(mut amazon) => {
+                if !has_archive_classes {
+                    amazon.rules.iter_mut().for_each(|rule| rule.transition.clear());
+                }
+                amazon.rules.into_iter().filter_map(Rule::effect).collect()
+            }
             Err(error) => {
                 let google: Document<GoogleRule> =
                     from_reader(xml).map_err(|_| one_line(&error.to_string()))?;
@@ -264,7 +269,7 @@ mod tests {
              <Rule><ID>off</ID><Status>Disabled</Status>{EXPIRES}</Rule>\
              <Rule><ID>a &amp; b</ID><Status>Enabled</Status>{content}</Rule></LifecycleConfiguration>"
         );
-        Lifecycle::parse(xml.as_bytes()).expect(content)
+        Lifecycle::parse(xml.as_bytes(), true).expect(content)
     }
 
     #[test]
@@ -332,7 +337,7 @@ mod tests {
                  <Condition><Age>1</Age></Condition></Rule>\
                  <Rule><Action><Delete/></Action><Condition>{condition}</Condition></Rule></LifecycleConfiguration>"
             );
-            Lifecycle::parse(xml.as_bytes()).expect(condition)
+            Lifecycle::parse(xml.as_bytes(), true).expect(condition)
         };
         assert_eq!(
             google("<Age>30</Age>").harms("prod"),
@@ -363,7 +368,7 @@ mod tests {
     #[test]
     fn rules_of_another_dialect_are_not_taken_for_harmless() {
         let xml = b"<LifecycleConfiguration><Rule><Remove/></Rule></LifecycleConfiguration>";
-        Lifecycle::parse(xml).expect_err("neither a status nor an action");
+        Lifecycle::parse(xml, true).expect_err("neither a status nor an action");
     }
 
     proptest! {
@@ -380,7 +385,7 @@ mod tests {
         #[test]
         fn an_answer_that_is_cut_off_is_not_taken_for_harmless(cut in any::<prop::sample::Index>()) {
             let xml = format!("<LifecycleConfiguration><Rule><Status>Enabled</Status>{EXPIRES}</Rule></LifecycleConfiguration>");
-            prop_assert!(Lifecycle::parse(&xml.as_bytes()[..cut.index(xml.len())]).is_err());
+            prop_assert!(Lifecycle::parse(&xml.as_bytes()[..cut.index(xml.len())], true).is_err());
         }
     }
 }

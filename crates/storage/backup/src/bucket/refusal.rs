@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quick_xml::events::Event;
 use serde::Deserialize;
 
 /// Longest text from a server that is shown.
@@ -55,6 +56,29 @@ struct Detail {
     message: String,
 }
 
+/// What the S3 library does not check of a listing.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ListingEnd {
+    is_truncated: String,
+    next_continuation_token: String,
+}
+
+/// The name of a document's first element. `None` if it does not begin like XML.
+fn root_name(body: &[u8]) -> Option<Vec<u8>> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
+    let mut reader = quick_xml::Reader::from_reader(body.starts_with(b"<").then_some(body)?);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(root) | Event::Empty(root) => {
+                return Some(root.local_name().as_ref().to_vec());
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
 /// A server's text on one line, of bounded length.
 pub(super) fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
@@ -76,6 +100,30 @@ impl Refusal {
             region: region.or(parsed.region.as_deref()).map(one_line),
             error: None,
         }
+    }
+
+    /// What is wrong with an answer that has status 200. S3 may fail after it has sent the status, and a proxy may answer
+    /// with a page of its own. The library would read either as an empty folder. No object of a backup is XML.
+    pub fn despite_success(is_listing: bool, body: &[u8]) -> Option<Refusal> {
+        let root = root_name(body).unwrap_or_default();
+        if root == b"Error" {
+            return Some(Refusal::parse(200, None, body));
+        }
+        let is_complete = |end: ListingEnd| {
+            !end.is_truncated.trim().eq_ignore_ascii_case("true")
+                || !end.next_continuation_token.is_empty()
+        };
+        let is_root_right =
+            [&b"ListBucket"[..], b"ListObjects"].iter().any(|name| root.starts_with(name));
+        if !is_listing || (is_root_right && quick_xml::de::from_reader(body).is_ok_and(is_complete))
+        {
+            return None;
+        }
+        Some(Refusal {
+            status: 200,
+            message: "the answer is not a complete listing".to_owned(),
+            ..Refusal::default()
+        })
     }
 
     /// Another 404 may come from a missing bucket, or from a load balancer.
@@ -102,7 +150,8 @@ impl Refusal {
     pub fn may_pass(&self) -> bool {
         // S3 passes on the errors of a bucket's key with this prefix.
         let code = self.code.strip_prefix("KMS.").unwrap_or(&self.code);
-        matches!(self.status, 408 | 429 | 500 | 502..=504 | 509 | 520..) || PASSING.contains(&code)
+        matches!(self.status, 200 | 408 | 429 | 500 | 502..=504 | 509 | 520..)
+            || PASSING.contains(&code)
     }
 
     pub fn advice(&self) -> Option<String> {
@@ -132,6 +181,9 @@ impl Refusal {
             ) => return Some(format!("the bucket is in region {region}; set AWS_REGION to that")),
             _ if (300..400).contains(&self.status) => {
                 "the store points to another address; check AWS_REGION and AWS_ENDPOINT_URL"
+            }
+            ("", _) if self.status == 200 => {
+                "check AWS_ENDPOINT_URL, and any proxy in front of the store"
             }
             _ if self.may_pass() => "the store is overloaded or down",
             ("", _) => "the answer is not one of S3's; check AWS_ENDPOINT_URL",
@@ -183,6 +235,18 @@ mod tests {
 
     proptest! {
         #![proptest_config(crate::bucket::seeded())]
+
+        #[test]
+        fn a_listing_is_accepted_only_whole(key in "[a-c&<é/]{1,9}", cut in any::<prop::sample::Index>()) {
+            let key = quick_xml::escape::escape(key);
+            let listing = format!(
+                "<?xml version='1.0'?>\n<ListBucketResult xmlns='s3'><IsTruncated>true</IsTruncated>\
+                 <NextContinuationToken>{key}</NextContinuationToken><Contents><Key>{key}</Key></Contents></ListBucketResult>"
+            );
+            let listing = listing.as_bytes();
+            prop_assert!(Refusal::despite_success(true, listing).is_none());
+            prop_assert!(Refusal::despite_success(true, &listing[..cut.index(listing.len())]).is_some());
+        }
 
         #[test]
         fn any_part_of_a_document_becomes_one_short_line(message in "(?s).{0,500}", cut in 0..3000usize) {

@@ -21,7 +21,7 @@ use ureq::http::{Method, Request};
 
 use super::encrypted::DataKeys;
 use super::errors::Failure;
-use super::http::{Learned, Signs, Transport};
+use super::http::{Learned, Signs, Transport, has_archive_classes};
 use super::interface::Bucket;
 use super::lifecycle::Lifecycle;
 use super::location::Location;
@@ -148,7 +148,9 @@ impl Store {
         let url = self.runtime.block_on(url).map_err(|error| self.failure("read", "", &error))?;
         let (head, ()) = Request::get(url.as_str()).body(())?.into_parts();
         let failure = match transport.send(&head, &[]) {
-            Ok(answer) => return Ok(Lifecycle::parse(answer.body())),
+            Ok(answer) => {
+                return Ok(Lifecycle::parse(answer.body(), has_archive_classes(answer.headers())));
+            }
             Err(failure) => failure,
         };
         match failure.refusal() {

@@ -1,13 +1,15 @@
-//! Each source of credentials against a server on loopback that plays the service and the bucket.
+//! Each source of credentials, and unusual answers, against a server on loopback that plays the service and the bucket.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::time::SystemTime;
 
 use serde_json::json;
 
 use super::*;
 use crate::bucket::{Bucket as _, S3Settings, Store};
 
+const KEYS: &str = "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=test";
 const NO_KEY: &str = "<Error><Code>NoSuchKey</Code></Error>";
 
 /// Its URL, and the heads of the requests so far, in lower case.
@@ -16,6 +18,10 @@ struct Mock(String, Arc<Mutex<Vec<String>>>);
 impl Mock {
     /// Gives these answers in order.
     fn start(answers: &[(u16, &str)]) -> anyhow::Result<Mock> {
+        Mock::start_as("AmazonS3", answers)
+    }
+
+    fn start_as(server: &'static str, answers: &[(u16, &str)]) -> anyhow::Result<Mock> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let mock = Mock(format!("http://{}", listener.local_addr()?), Arc::default());
         let answers: Vec<_> =
@@ -29,7 +35,9 @@ impl Mock {
                 let head: String =
                     lines.take_while(|line| !line.is_empty()).map(|line| line + "\n").collect();
                 lock(&seen).push(head.to_lowercase());
-                let head = format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length");
+                let head = format!(
+                    "HTTP/1.1 {status} X\r\nServer: {server}\r\nConnection: close\r\nContent-Length"
+                );
                 write!(client, "{head}: {}\r\n\r\n{body}", body.len()).ok();
             }
         });
@@ -160,5 +168,48 @@ fn settings_are_trimmed_or_refused_by_name_before_any_request() -> anyhow::Resul
         check("AWS_ENDPOINT_URL_STS=sts\nAWS_ROLE_ARN=r\nAWS_WEB_IDENTITY_TOKEN_FILE=/t"),
         "AWS_ENDPOINT_URL_STS",
     );
+    Ok(())
+}
+
+#[test]
+fn credentials_outlast_a_failed_renewal_until_they_expire() -> anyhow::Result<()> {
+    for (seconds_left, status) in [(290, 400), (290, 503), (0, 400)] {
+        let expires = chrono::DateTime::<chrono::Utc>::from(
+            SystemTime::now() + Duration::from_secs(seconds_left),
+        );
+        let first = granted("first").replace("2999-01-01T00:00:00Z", &expires.to_rfc3339());
+        let mock = Mock::start(&[(200, &first), (status, ""), (200, &granted("second"))])?;
+        let service = Service::Container { url: mock.0.clone(), token_file: None };
+        let renewed = Renewed::new(service, Transport::new(None, Arc::default())?);
+        let token = || renewed.get().ok().and_then(|credential| credential.token.clone());
+        assert_eq!(token().as_deref(), Some("first"));
+        std::thread::sleep(ASK_EVERY);
+        assert_eq!(token().as_deref(), (seconds_left > 0).then_some("first"));
+    }
+    Ok(())
+}
+
+#[test]
+fn an_answer_with_status_200_that_is_no_success_is_asked_for_again() -> anyhow::Result<()> {
+    const ERROR: &str = "<?xml version=\"1.0\"?>\n<Error><Code>InternalError</Code></Error>";
+    const CUT_SHORT: &str = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+    const LISTING: &str = "<ListBucketResult><Contents><Key>folder/a</Key><Size>1</Size>\
+        <LastModified>2020-01-01T00:00:00Z</LastModified></Contents></ListBucketResult>";
+    for wrong in [ERROR, CUT_SHORT, "<html><body>Maintenance</body></html>", ""] {
+        let store = Mock::start(&[(200, wrong), (200, LISTING)])?.open(KEYS)?;
+        assert_eq!(store.list("folder")?.len(), 1, "{wrong}");
+    }
+    assert_eq!(Mock::start(&[(200, ERROR), (404, NO_KEY)])?.open(KEYS)?.get("a")?, None);
+    Ok(())
+}
+
+#[test]
+fn a_tier_of_minio_is_no_archive_whatever_its_name() -> anyhow::Result<()> {
+    const RULES: &str = "<LifecycleConfiguration><Rule><Status>Enabled</Status>\
+        <Transition><StorageClass>HDD-ARCHIVE</StorageClass></Transition></Rule></LifecycleConfiguration>";
+    for (server, harms) in [("MinIO", 0), ("AmazonS3", 1)] {
+        let store = Mock::start_as(server, &[(200, RULES)])?.open(KEYS)?;
+        assert_eq!(store.lifecycle()?.map(|rules| rules.harms("").len()), Ok(harms));
+    }
     Ok(())
 }
