@@ -42,6 +42,7 @@ help:
 	@echo "make fuzz SECONDS=N  Fuzz each parser and redo for N seconds (TARGETS='redo_page ...')"
 	@echo "make instructions    Compare instruction counts with the recorded ones"
 	@echo "make ci              Check formatting, lints and docs; run instructions, test, and a slice of the suites or fuzz"
+	@echo "make install-NAME    Get a tool or a group of tools/table.txt; the other targets get theirs by themselves"
 	@echo "make clean           Remove what was built, and the tools that were unpacked"
 
 # Building and running
@@ -82,8 +83,9 @@ test: $(if $(ARGS)$(FULL),install-suites,install-test)
 test-suite: install-suites
 	$(TEST) --suites '$(SUITE)'
 
+$(if $(filter test-changed,$(MAKECMDGOALS)),$(if $(SINCE),,$(error Name a commit, as in SINCE=main or SINCE=HEAD)))
 test-changed: install-suites
-	$(TEST) --changed '$(or $(SINCE),$(error Name a commit, as in SINCE=main or SINCE=HEAD))'
+	$(TEST) --changed '$(SINCE)'
 
 test-slice: install-suites
 	$(TEST) --slice $(MINUTES)

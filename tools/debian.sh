@@ -71,4 +71,8 @@ relocate() {
         [ -z "$loader" ] || "$patchelf" --set-interpreter "$loader" "$program"
         "$patchelf" --force-rpath --set-rpath "$(library_path)" "$program"
     done < <(find "$home" -type f -regex '.*/s?bin/[^/]*')
+    # A library with a search path of its own, such as LLVM's, ignores that of the program.
+    while read -r program; do
+        [ -z "$("$patchelf" --print-rpath "$program")" ] || "$patchelf" --remove-rpath "$program"
+    done < <(find "$home" -type f \( -name 'libLLVM*.so*' -o -name llvmjit.so \))
 }

@@ -10,7 +10,7 @@ from_debian() {
 
 from_server() {
     from_debian
-    "$home/$file" --version
+    "$home/$file" --version >/dev/null
     # Sixfold looks here by itself.
     ln -sfn "$home/${file%/bin/*}" "$servers/$name"
     echo "For psql and the other clients: export PATH=$servers/$name/bin:\$PATH"
@@ -38,7 +38,7 @@ from_mariadb() {
     download_alone "${packages[@]}"
     unpack_downloads
     relocate
-    "$home/usr/sbin/mariadbd" --no-defaults --version
+    "$home/usr/sbin/mariadbd" --no-defaults --version >/dev/null
 }
 
 # pg_upgrade of 18.6 cannot read the tables of later releases than this one.
@@ -65,7 +65,7 @@ from_browser() {
 }
 
 use_micromamba() {
-    command -v micromamba >/dev/null || fail "Missing: micromamba, which gets $name from conda-forge."
+    command -v micromamba >/dev/null || fail "Missing: micromamba, which gets $name from conda-forge. See https://mamba.readthedocs.io."
     # It would keep its downloads in the user's home directory.
     export CONDA_PKGS_DIRS=$tools/conda
 }
@@ -101,6 +101,7 @@ from_python() {
 
 # Node looks for packages only beside the sources.
 from_npm() {
+    tools/run sh -c 'command -v npm' >/dev/null || fail "Missing: npm."
     (cd console && ../tools/run npm ci --no-audit --no-fund --ignore-scripts --cache "$home/cache")
     ln -s "$root/console/node_modules" "$home/node_modules"
 }

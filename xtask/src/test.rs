@@ -102,6 +102,9 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
     let options = Options::parse(arguments)?;
     ensure!(options.parts.is_none(), "only `cargo xtask test-full` has --parts");
     let jobs = options.choice.plan(root, options.profile, options.full)?;
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
     let (total, mut waiting) = (jobs.len(), jobs.into_iter());
     let limit = if let Choice::Slice(limit) = options.choice { limit } else { Duration::MAX };
     let began = Instant::now();

@@ -94,7 +94,7 @@ impl Running {
         let status = self.child.try_wait()?;
         let cpu_at_exit = children_cpu_time()?.saturating_sub(cpu_before);
         let stdout = String::from_utf8_lossy(&fs::read(&self.stdout)?).into_owned();
-        for (name, verdict) in stdout.lines().filter_map(verdict).skip(self.tests.len()) {
+        for (name, verdict) in verdicts(&stdout).skip(self.tests.len()) {
             let name = format!("{}::{name}", self.binary);
             let so_far =
                 if status.is_some() { cpu_at_exit } else { tree_cpu_time(self.child.id()) };
@@ -123,14 +123,20 @@ impl Running {
     }
 }
 
-/// Reads libtest's `test NAME ... ok`.
-fn verdict(line: &str) -> Option<(&str, Verdict)> {
-    let (name, result) = line.strip_prefix("test ")?.split_once(" ... ")?;
-    match result {
-        "ok" => Some((name, Verdict::Passed)),
-        "FAILED" => Some((name, Verdict::Failed)),
-        _ => result.starts_with("ignored").then_some((name, Verdict::Ignored)),
-    }
+/// Reads libtest's `test NAME ... ok`. What a test's child processes print comes before the last word.
+fn verdicts(output: &str) -> impl Iterator<Item = (&str, Verdict)> {
+    let mut running = None;
+    output.lines().filter_map(move |line| {
+        let start = line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... "));
+        running = start.map(|(name, _)| name).or(running);
+        let verdict = match start.map_or(line, |(_, rest)| rest) {
+            "ok" => Verdict::Passed,
+            "FAILED" => Verdict::Failed,
+            rest if start.is_some() && rest.starts_with("ignored") => Verdict::Ignored,
+            _ => return None,
+        };
+        Some((running.take()?, verdict))
+    })
 }
 
 /// The CPU time of a process, and that of the children that it has waited for. See proc(5).
@@ -192,6 +198,8 @@ mod tests {
 
     #[test]
     fn only_lines_of_finished_tests_are_verdicts() {
+        let verdict = |output| verdicts(output).next();
+        assert_eq!(verdict("test a ... INSERT 0 1\nFAILED"), Some(("a", Verdict::Failed)));
         assert_eq!(verdict("test a::b ... ok"), Some(("a::b", Verdict::Passed)));
         assert_eq!(verdict("test a::b ... FAILED"), Some(("a::b", Verdict::Failed)));
         assert_eq!(verdict("test b ... ignored, minutes"), Some(("b", Verdict::Ignored)));

@@ -63,7 +63,7 @@ fn record_jobs(dir: &Path, rows: u32) -> Option<()> {
     let pgbench = |options: &[&str]| {
         let mut command = server.program("pgbench");
         command.arg("-h").arg(server.data().join("..")).args(["-U", "postgres"]).args(options);
-        let output = command.output().expect("pgbench can be started");
+        let output = command.arg("postgres").output().expect("pgbench can be started");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     let mut marks = Vec::new();

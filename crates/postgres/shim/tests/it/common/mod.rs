@@ -77,7 +77,8 @@ pub struct World {
 }
 
 pub fn run(command: &mut Command) -> Output {
-    let output = command.stdin(Stdio::null()).output().expect("program starts");
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
     assert!(
         output.status.success(),
         "{command:?}: {}\n{}{}",
@@ -364,7 +365,7 @@ fn own(path: &Path) {
 }
 
 pub fn signal(pid: u32, number: i32) {
-    run(Command::new("/bin/kill").arg(format!("-{number}")).arg(pid.to_string()));
+    run(Command::new("kill").arg(format!("-{number}")).arg(pid.to_string()));
 }
 
 #[derive(Clone)]

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::time::SystemTime;
 
 use serde_json::json;
 
@@ -174,10 +173,8 @@ fn settings_are_trimmed_or_refused_by_name_before_any_request() -> anyhow::Resul
 #[test]
 fn credentials_outlast_a_failed_renewal_until_they_expire() -> anyhow::Result<()> {
     for (seconds_left, status) in [(290, 400), (290, 503), (0, 400)] {
-        let expires = chrono::DateTime::<chrono::Utc>::from(
-            SystemTime::now() + Duration::from_secs(seconds_left),
-        );
-        let first = granted("first").replace("2999-01-01T00:00:00Z", &expires.to_rfc3339());
+        let expires = Time::now().plus(Duration::from_secs(seconds_left));
+        let first = granted("first").replace("2999-01-01T00:00:00Z", &expires.to_string());
         let mock = Mock::start(&[(200, &first), (status, ""), (200, &granted("second"))])?;
         let service = Service::Container { url: mock.0.clone(), token_file: None };
         let renewed = Renewed::new(service, Transport::new(None, Arc::default())?);
