@@ -4,6 +4,8 @@ mod fixture;
 mod forwarding;
 mod limits;
 mod logins;
+#[cfg(feature = "suites")]
+mod regions;
 mod settings;
 
 use anyhow::{Result, ensure};

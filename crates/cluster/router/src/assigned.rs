@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use crate::measures::{Measures, PoolMeasures};
 use crate::pool::{Budgets, HOLD_FOR, Pool, Site, Status};
 use crate::probe::{Contact, TIMEOUTS};
-use crate::routes::learn;
+use crate::routes::{learn, within_region};
 use crate::{Door, END_WITHIN, Known, OVER_LIMIT_MAX, RouterConfig, RouterOptions, Wish};
 
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
@@ -59,6 +59,8 @@ struct Listener {
     route: Route,
     /// With one, this listener is on another port, for the pool's server connections.
     pool: Option<Pool>,
+    /// Whether that pool's replicas may be forwarding writes.
+    forwards_writes: bool,
     known: Arc<Known>,
     heard: Endpoints,
     arrivals: Arc<Arrivals>,
@@ -80,9 +82,18 @@ impl Listener {
             true => route.servers.clone(), // another volume has the name
             false => learn(&self.heard, route.servers.clone()),
         };
-        self.known.tell(self.heard.clone());
+        let (mut servers, mut pool) = (self.heard.clone(), pool.clone());
+        if let Some(pool) = &mut pool {
+            // A control plane that has just started has not heard how the replicas were started.
+            pool.forwards_writes |= self.forwards_writes && !route.servers.settled;
+            self.forwards_writes = pool.forwards_writes;
+            if route.target == EndpointTarget::Reader && !pool.forwards_writes {
+                servers = within_region(servers, LAG_MAX);
+            }
+        }
+        self.known.tell(servers);
         self.arrivals.is_paused.store(route.is_paused, SeqCst);
-        self.pool.iter().zip(pool).for_each(|(running, wanted)| running.update(wanted));
+        self.pool.iter().zip(&pool).for_each(|(running, wanted)| running.update(wanted));
     }
 }
 
@@ -202,6 +213,7 @@ impl Listeners {
         let mut listener = Listener {
             route: route.clone(),
             pool,
+            forwards_writes: false,
             known,
             heard,
             arrivals,

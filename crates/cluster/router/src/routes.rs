@@ -28,6 +28,19 @@ pub(crate) fn has_remote_writer(known: &Endpoints) -> bool {
     known.writer.as_ref().is_some_and(|writer| writer.name.starts_with(REMOTE))
 }
 
+/// The servers for a pool that has not applied the rules of another region's writer to its clients, and so must not lead
+/// there. Replicas that lag by more than `lag_max` then serve if no other can.
+pub(crate) fn within_region(mut known: Endpoints, lag_max: Duration) -> Endpoints {
+    if !has_remote_writer(&known) {
+        return known;
+    }
+    known.writer.iter_mut().for_each(|writer| writer.ready = false);
+    if choose(&known, &Wish::Readers { lag_max, or_writer: false }, |_| Some(())).is_none() {
+        known.replicas.iter_mut().for_each(|replica| replica.lag_ms = None);
+    }
+    known
+}
+
 /// What is known after this answer. While the control plane has only just started, whom it does not know
 /// is taken to be as before; a writer is, until there is a newer epoch.
 #[must_use]
@@ -122,6 +135,19 @@ mod tests {
         let named = Wish::Named(vec!["d".to_owned(), "c".to_owned()]);
         assert_eq!(pick(&named, &by_load).as_deref(), Some("c"), "the lag limit is the readers'");
         assert_eq!(pick(&Wish::Named(vec!["w".to_owned()]), &by_load).as_deref(), Some("w"));
+    }
+
+    #[test]
+    fn readers_that_stay_in_their_region_take_a_lagging_replica_or_none() {
+        let pick = |writer, replicas: &[ServerAt]| {
+            let known = within_region(known(1, true, writer, replicas), Duration::from_millis(100));
+            choose(&known, &readers(true), |_| Some(())).map(|server| server.name.clone())
+        };
+        let (near, far) = (server("near", true, 100), server("far", true, 101));
+        assert_eq!(pick("primary/w", &[far.clone(), near]).as_deref(), Some("near"));
+        assert_eq!(pick("primary/w", std::slice::from_ref(&far)).as_deref(), Some("far"));
+        assert_eq!(pick("primary/w", &[server("down", false, 0)]), None);
+        assert_eq!(pick("w", &[far]).as_deref(), Some("w"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use registry::annotations::{POOLED, POOLER};
 use registry::pooling::{Pool, Pooler, READER_ENDPOINT, WRITER_ENDPOINT};
-use registry::{DbCluster, DbEndpoint, EndpointTarget, Endpoints, Problem};
+use registry::{DbCluster, DbEndpoint, DbInstance, EndpointTarget, Endpoints, Problem, ServerAt};
 
 use super::Fleet;
 use super::validate::require;
@@ -67,6 +67,18 @@ pub(super) fn pool(
         daemons: daemons.collect(),
         primary: None,
         forwards_writes: cluster.forwards_writes()
-            || cluster.instances.iter().any(|it| fleet.is_forwarding_pending(cluster, it)),
+            || cluster.instances.iter().any(|instance| may_forward(fleet, instance, servers)),
     })
+}
+
+/// Whether it is a replica that may have been started with write forwarding. An instance outlives its agent, so that
+/// agent's last report counts however old it is, and the lack of any report does not mean no.
+fn may_forward(fleet: &Fleet<'_>, instance: &DbInstance, servers: &Endpoints) -> bool {
+    let is_it = |server: &ServerAt| server.name == instance.process;
+    let Some((heartbeat, _)) = fleet.reports.agents.get(&instance.listener.host) else {
+        return servers.settled && servers.replicas.iter().any(|of| is_it(of) && of.ready);
+    };
+    let report = heartbeat.instances.get(&instance.process);
+    !servers.writer.as_ref().is_some_and(is_it)
+        && report.is_some_and(|report| report.pid.is_some() && report.forwards_writes)
 }
