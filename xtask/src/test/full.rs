@@ -19,6 +19,7 @@ const STARTS_JOBS_FOR: Duration = Duration::from_secs(25 * 60);
 const SUITES: &[&str] = &[
     "make test-suite SUITE=debug FULL=1 TEST_FLAGS=--strict",
     "make test DEBUG=1 TEST_FLAGS=--strict",
+    "make test-suite SUITE=all DEBUG=1 TEST_FLAGS=--strict",
     "make test-doc",
     "make test-version PG=16",
     "make test-version PG=17",
