@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -498,6 +498,21 @@ impl Drop for Cluster {
         if std::thread::panicking() && std::env::var_os("SIXFOLD_KEEP").is_some() {
             eprintln!("kept for inspection: {}", self.dir.path().display());
             self.dir.disable_cleanup(true);
+        } else {
+            remove_outside_instances(&self.data_dir());
+        }
+    }
+}
+
+/// Removes the instances that `dev up` has put into `/var/tmp` because the path of their region is too long.
+fn remove_outside_instances(dir: &Path) {
+    let regions = std::fs::read_dir(dir.join("regions")).into_iter().flatten().flatten();
+    for region in regions.map(|entry| entry.path()).chain([dir.to_owned()]) {
+        let saved = std::fs::read(region.join("dev.json")).unwrap_or_default();
+        let saved: Value = serde_json::from_slice(&saved).unwrap_or_default();
+        let is_outside = |path: &&str| path.starts_with("/var/tmp/sixfold-");
+        if let Some(instances) = saved["instances"].as_str().filter(is_outside) {
+            std::fs::remove_dir_all(instances).ok(); // it may never have been created
         }
     }
 }

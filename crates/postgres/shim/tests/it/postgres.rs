@@ -1,5 +1,6 @@
 //! Stock PostgreSQL under the library, with a driver of a few lines.
 
+use std::process::Stdio;
 #[allow(dead_code, reason = "each test program uses its part")]
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -37,21 +38,18 @@ fn pgbench_runs_over_a_skeleton_and_survives_restarts_crashes_and_eviction() {
     check_books(&world);
 
     // A backend dies in the middle of its work: PostgreSQL restarts its processes and replays.
-    let busy = std::thread::scope(|scope| {
-        let load = scope.spawn(|| {
-            world.client("pgbench").args(["-n", "-c", "2", "-T", "600", "postgres"]).output()
-        });
-        let busy = "select pid from pg_stat_activity where application_name = 'pgbench' and backend_xid is not null limit 1";
-        let pid = loop {
-            if let Ok(pid) = world.psql(busy).parse() {
-                break pid;
-            }
-            assert!(!load.is_finished(), "pgbench does not run");
-        };
-        signal(pid, libc::SIGKILL);
-        load.join().expect("no panic")
-    });
-    assert!(!busy.expect("pgbench ran").status.success(), "its connection was to be cut");
+    let mut pgbench = world.client("pgbench");
+    pgbench.args(["-n", "-c", "2", "-T", "600", "postgres"]);
+    let mut load = pgbench.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("pgbench");
+    let busy = "select pid from pg_stat_activity where application_name = 'pgbench' and backend_xid is not null limit 1";
+    let pid = loop {
+        if let Ok(pid) = world.psql(busy).parse() {
+            break pid;
+        }
+        assert!(load.try_wait().expect("its state").is_none(), "pgbench does not run");
+    };
+    signal(pid, libc::SIGKILL);
+    assert!(!load.wait().expect("pgbench ran").success(), "its connection was to be cut");
     let end = Instant::now() + Duration::from_secs(20);
     while !world
         .client("psql")
