@@ -10,8 +10,10 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 # and compile them again.
 ONE_BUILD := --release --locked --workspace
 SUITES := --features sixfold-tests/suites
-# Builds and runs a program.
-run = $(CARGO) build $(ONE_BUILD) --features sixfold-tests/programs --bin $(1) && tools/run "$(TARGET_DIR)/release/$(1)"
+# Builds and runs a program, which starts the `sixfold` beside it. PROFILE=shipped takes the build of the packages.
+PROFILE := release
+PRODUCT := $(if $(filter shipped,$(PROFILE)),shipped,build)
+run = $(CARGO) build --profile $(PROFILE) --locked --workspace --features sixfold-tests/programs --bin $(1) && tools/run "$(TARGET_DIR)/$(PROFILE)/$(1)"
 
 .PHONY: help
 help:
@@ -35,7 +37,7 @@ help:
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
-	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest)"
+	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest; PROFILE=shipped)"
 	@echo "make bench-reboot    Reboot the writer's host of three under systemd, and time the pause of writes"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
 	@echo "make plants          Inject bugs into the segment store and backup, and check that the simulators find them"
@@ -53,11 +55,12 @@ DIR ?= ./sixfold-dev
 build:
 	$(CARGO) build --release --locked
 
+shipped soak bench bench-reboot: export CARGO_PROFILE_SHIPPED_DEBUG = false
 shipped:
-	CARGO_PROFILE_SHIPPED_DEBUG=false $(CARGO) build --profile shipped --locked
+	$(CARGO) build --profile shipped --locked
 
 run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
-	tools/run "$(TARGET_DIR)/release/sixfold" dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
+	tools/run --for-use "$(TARGET_DIR)/release/sixfold" dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
 
 deb: shipped
 	deploy/build-deb "$(TARGET_DIR)/shipped" target/deb
@@ -67,6 +70,7 @@ console: install-web
 
 clean:
 	tools/install --remove
+	rm -rf fuzz/target
 	$(CARGO) clean
 
 # Tests, which docs/internals/testing.md describes
@@ -162,13 +166,13 @@ sim:
 plants:
 	$(CARGO) xtask plants
 
-soak: install build
+soak: install $(PRODUCT)
 	$(call run,soak) --hours $(HOURS) --report $(REPORT) $(ARGS)
 
-bench: install build $(addprefix install-,$(foreach word,$(ARGS),$(BENCH_NEEDS_$(word))))
+bench: install $(PRODUCT) $(addprefix install-,$(foreach word,$(ARGS),$(BENCH_NEEDS_$(word))))
 	$(call run,sixfold-bench) $(ARGS)
 
-bench-reboot: install build install-hosts
+bench-reboot: install $(PRODUCT) install-hosts
 	$(call run,reboots) $(ARGS)
 
 instructions: install-ci
@@ -212,7 +216,7 @@ lint-drivers: install-venv
 	$(MYPY) tests/python/forwarding_suites.py
 
 lint-shell: install-shellcheck
-	tools/run shellcheck --external-sources --check-sourced tools/{install,run,update-postgres} .cargo/rustc
+	tools/run shellcheck --external-sources --check-sourced tools/{install,micromamba,run,update-postgres} .cargo/rustc
 
 # Downloads and a chain of dependent crates both leave a core idle, so two lanes run side by side. Only one of them gets tools,
 # and only the other builds in target/release. One commit in four has the fuzz targets as its slice.

@@ -64,15 +64,13 @@ from_browser() {
     "$home/$file" --version
 }
 
-use_micromamba() {
+require_micromamba() {
     command -v micromamba >/dev/null || fail "Missing: micromamba, which gets $name from conda-forge. See https://mamba.readthedocs.io."
-    # It would keep its downloads in the user's home directory.
-    export CONDA_PKGS_DIRS=$tools/conda
 }
 
 from_conda() {
-    use_micromamba
-    micromamba create --yes --quiet --prefix "$home" --channel conda-forge "${packages[@]}"
+    require_micromamba
+    tools/micromamba create --yes --quiet --prefix "$home" --channel conda-forge "${packages[@]}"
     chmod -R a+rX "$home"
 }
 
@@ -88,7 +86,7 @@ from_node() {
 }
 
 from_kubernetes() {
-    use_micromamba
+    require_micromamba
     read_lists
     "${packages[0]}" "$home" "${apt_options[@]}"
 }
@@ -102,7 +100,8 @@ from_python() {
 # Node looks for packages only beside the sources.
 from_npm() {
     tools/run sh -c 'command -v npm' >/dev/null || fail "Missing: npm."
-    (cd console && ../tools/run npm ci --no-audit --no-fund --ignore-scripts --cache "$home/cache")
+    (cd console && ../tools/run npm ci --no-audit --no-fund --ignore-scripts)
+    mkdir -p "$home"
     ln -s "$root/console/node_modules" "$home/node_modules"
 }
 

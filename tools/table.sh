@@ -7,6 +7,8 @@ tools=$(realpath -m "$root/target/tools")
 if [ "$EUID" = 0 ]; then servers=/opt/sixfold; else servers=$root/target; fi
 mapfile -t rows < <(grep -v '^\(#\|$\)' "$root/tools/table.txt")
 PATH=$PATH:/usr/sbin:/sbin
+# npm would keep its downloads and logs in the user's home directory.
+export npm_config_cache=$tools/npm-cache
 
 # Sets a variable for each column of a row.
 select_row() {

@@ -11,7 +11,7 @@ export SIXFOLD_PG$(PG)_BIN ?= $(PACKAGED:/postgres=)
 endif
 endif
 
-# A server that will have a user's data must outlast `make clean`. Benchmarks compare with installed servers.
+# Root installs a server that will have a user's data where it outlasts `make clean`. Benchmarks compare with installed servers.
 FOR_USE := $(if $(filter run bench install install-pg% install-mysql install-mariadb-11.8,$(MAKECMDGOALS)),--for-use)
 
 install:

@@ -7,7 +7,7 @@ IMAGE_PACKAGES := --locked $(addprefix -p sixfold-,sixfold shim mysql-shim opera
 
 # PROFILE=shipped optimises the management code too.
 image-files:
-	CARGO_PROFILE_SHIPPED_DEBUG=false $(CARGO) build --profile $(or $(PROFILE),release) $(IMAGE_PACKAGES)
+	CARGO_PROFILE_SHIPPED_DEBUG=false $(CARGO) build --profile $(PROFILE) $(IMAGE_PACKAGES)
 
 image: install-image-tools
 	$(MAKE) --no-print-directory image-files PROFILE=shipped

@@ -16,7 +16,7 @@ $(ARM_DIR)/installed: tests/shell/arm/install
 	@tools/install arm
 	@[ -d "$$(rustc --print sysroot)/lib/rustlib/$(ARM)" ] || [ -d $(ARM_DIR)/rust ] || { \
 	  command -v micromamba >/dev/null || { echo "Missing: Rust for Arm. Run 'rustup target add $(ARM)'." >&2; exit 1; }; \
-	  micromamba create --yes --quiet --prefix $(ARM_DIR)/rust --channel conda-forge --no-deps \
+	  tools/micromamba create --yes --quiet --prefix $(ARM_DIR)/rust --channel conda-forge --no-deps \
 	    {rust,rust-std-{aarch64,x86_64}-unknown-linux-gnu}=$(ARM_CONDA_RUST); }
 	$< $(ARM_DIR)
 	@touch $@
