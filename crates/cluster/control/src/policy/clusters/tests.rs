@@ -1,5 +1,7 @@
 //! The cluster policies on three hosts whose agents do as they are told.
 
+mod pools;
+
 use std::collections::BTreeSet;
 
 use registry::{
@@ -265,43 +267,6 @@ fn replicas_restart_one_at_a_time_for_write_forwarding_and_the_writer_does_not()
         let instances = status::status(&world.fleet(), world.main()).instances;
         assert_eq!(instances.iter().filter(|it| it.pending_forwarding).count(), pending);
     }
-}
-
-#[test]
-fn a_pool_applies_the_writers_rules_until_each_replica_is_known_not_to_forward() {
-    let forwarding =
-        |local| ClusterChange::WriteForwarding(WriteForwarding { local, global: false });
-    let mut world = World::new("1");
-    world.create("main", None, &["one", "two"]).expect("valid");
-    world.change(1, vec![forwarding(true)]).expect("valid");
-    (0..4).for_each(|_| world.obey());
-    let mut pooled = world.main().clone();
-    let pooler = registry::annotations::POOLER.edit(Some(Default::default()));
-    pooled.annotations = registry::annotations::initial([pooler].into());
-    pooler::place(&world.fleet(), &mut pooled).expect("placed");
-    world.store(Some(pooled));
-    world.change(2, vec![forwarding(false)]).expect("valid");
-
-    let forwards = |world: &World| {
-        let server = |name: &str| registry::ServerAt {
-            name: name.to_owned(),
-            ready: true,
-            ..Default::default()
-        };
-        let (writer, replicas) = (Some(server("one")), vec![server("two")]);
-        let servers = registry::Endpoints { settled: true, writer, replicas, ..Default::default() };
-        let endpoint = world.main().endpoint(registry::pooling::READER_ENDPOINT).expect("placed");
-        let pool = pooler::pool(&world.fleet(), (world.main(), endpoint), &servers, 1);
-        pool.expect("it is pooled").forwards_writes
-    };
-    assert!(forwards(&world), "the replica has not restarted");
-    world.now += Duration::from_secs(60);
-    assert!(forwards(&world), "its agent is unresponsive");
-    let reports = std::mem::take(&mut world.reports.agents);
-    assert!(forwards(&world), "its agent has not reported to this leader");
-    world.reports.agents = reports;
-    (0..4).for_each(|_| world.obey());
-    assert!(!forwards(&world));
 }
 
 /// What the agent of host `a` would send now.
