@@ -1,6 +1,7 @@
 //! Local processes: whether one is alive, which ones work in a directory, and sending them signals.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -83,6 +84,26 @@ impl Process {
         entry(self.pid)?.cwd().ok()
     }
 
+    /// Whether its working directory is `dir` or below it.
+    #[doc(hidden)]
+    pub fn works_in(self, dir: &Path) -> bool {
+        let identity =
+            |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+        let Ok(dir) = dir.canonicalize() else { return false };
+        // In another mount namespace or root, the same directory may have another path.
+        let (wanted, mut path) = (identity(&dir), PathBuf::from(format!("/proc/{}/cwd", self.pid)));
+        let mut below = None;
+        while let Some(here) = identity(&path).filter(|here| Some(*here) != below) {
+            if Some(here) == wanted {
+                return true;
+            }
+            below = Some(here);
+            path.push("..");
+        }
+        // A directory that was deleted has only its path.
+        self.cwd().is_some_and(|cwd| cwd.starts_with(&dir))
+    }
+
     /// Sends a signal; true unless the process is gone.
     pub fn signal(self, signal: Signal) -> anyhow::Result<bool> {
         if !self.lives() {
@@ -132,14 +153,12 @@ pub const INSTANCE_PROGRAMS: &[&str] = &["sixfold", "postgres", "initdb", "maria
 /// Every living process but this one that runs one of `programs` with its working directory at or
 /// below `dir`. An operator's shell or editor there is not one of them.
 pub fn working_in(dir: &Path, programs: &[&str]) -> Vec<Process> {
-    let Ok(dir) = dir.canonicalize() else { return Vec::new() };
     let Ok(entries) = all_processes() else { return Vec::new() };
-    let wanted = entries.flatten().filter(|entry| {
-        entry.cwd().is_ok_and(|cwd| cwd.starts_with(&dir))
-            && program(entry).is_some_and(|exe| runs(&exe, programs))
-    });
+    let wanted =
+        entries.flatten().filter(|entry| program(entry).is_some_and(|exe| runs(&exe, programs)));
     let pids = wanted.filter_map(|entry| u32::try_from(entry.pid).ok());
-    pids.filter(|pid| *pid != std::process::id()).filter_map(Process::find).collect()
+    let others = pids.filter(|pid| *pid != std::process::id()).filter_map(Process::find);
+    others.filter(|process| process.works_in(dir)).collect()
 }
 
 /// An emulated process's command line is the emulator, the program, and the program's own command line.
@@ -188,7 +207,8 @@ pub fn signal_all(signal: Signal, look: impl Fn() -> Vec<Process>) -> anyhow::Re
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use std::io::Read as _;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -210,6 +230,25 @@ mod tests {
         assert!(wait_gone(Duration::from_secs(5), look), "a zombie counts as gone");
         child.wait().expect("collected");
         assert!(!process.signal(Signal::KILL).expect("gone"));
+    }
+
+    #[test]
+    fn a_process_is_found_that_knows_the_directory_by_another_path() {
+        if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|of| of.success())
+        {
+            return println!("skipped (no privilege): a mount namespace needs root");
+        }
+        let [dir, alias] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        fs::create_dir(dir.path().join("data")).expect("created");
+        let script = r#"mount --bind "$0" "$1" && cd "$1/data" && echo && exec cat"#;
+        let mut shell = Command::new("unshare");
+        shell.args(["--mount", "sh", "-c", script]).args([dir.path(), alias.path()]);
+        let mut child =
+            shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("started");
+        child.stdout.as_mut().expect("piped").read_exact(&mut [0]).expect("it is there");
+        let found = working_in(dir.path(), &["sh", "dash", "bash", "cat"]);
+        child.wait().expect("it ends with its input");
+        assert_eq!(Vec::from_iter(found.iter().map(|process| process.pid)), [child.id()]);
     }
 
     #[test]

@@ -171,5 +171,5 @@ fn server(data_dir: &Path, reported: Option<u32>) -> Option<Process> {
     let process = Process::find(
         text.and_then(|text| text.lines().next()?.trim().parse().ok()).or(reported)?,
     )?;
-    (process.cwd()? == data_dir.canonicalize().ok()?).then_some(process)
+    process.works_in(data_dir).then_some(process)
 }
