@@ -45,8 +45,12 @@ pub fn wait_for_backup(
 ) -> Result<Value> {
     let begun = Instant::now();
     loop {
-        let status =
-            json(run(cluster, environment, &["backup", "status", "--volume=main", "--json"])?);
+        // After a failed drill it exits with an error, and only that is accepted.
+        let output = run(cluster, environment, &["backup", "status", "--volume=main", "--json"])?;
+        let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let has_failed = printed["volumes"][0]["verification"]["passed"] == false;
+        ensure!(!(has_failed && output.status.success()), "a failed drill passes: {printed:#}");
+        let status = if has_failed { Ok(printed) } else { json(output) };
         match status {
             Ok(status) if condition(&status["volumes"][0]) => {
                 return Ok(status["volumes"][0].clone());
@@ -332,8 +336,8 @@ fn a_dropped_table_comes_back_and_a_failed_restore_leaves_nothing() -> Result<()
     // A clean stop waits for the backup.
     let stopped = now(&mut client)?;
     cluster.down()?;
-    let status = json(cluster.try_sixfold(&["backup", "status", "--volume=main", "--json"])?)?;
-    assert!(status["volumes"][0]["latest_time"].as_str() > Some(&stopped), "{status:#}");
+    let status = wait_for_backup(&cluster, &[], |_| true)?;
+    assert!(status["latest_time"].as_str() > Some(&stopped), "{status:#}");
     Ok(())
 }
 

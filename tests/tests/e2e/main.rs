@@ -12,6 +12,8 @@ mod agent;
 mod archivers;
 mod backup;
 #[cfg(feature = "suites")]
+mod backup_losses;
+#[cfg(feature = "suites")]
 mod backup_names;
 #[cfg(feature = "suites")]
 mod backups;

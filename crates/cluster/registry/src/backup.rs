@@ -53,6 +53,9 @@ pub struct ArchiverStatus {
     /// What else should be changed about the bucket or its credentials.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub bucket_warnings: Vec<String>,
+    /// What has happened lately that its operator should know: a step of the clock, or objects that the bucket has lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The volume's epoch, while its nodes hold log that they have not been told is durable.
     #[serde(default)]
     pub unannounced_in: Option<u64>,
@@ -113,6 +116,7 @@ impl ArchiverStatus {
             problem: None,
             bucket_dangers: Vec::new(),
             bucket_warnings: Vec::new(),
+            warnings: Vec::new(),
             unannounced_in: None,
             complete_before_us: None,
             archived_lsn: None,

@@ -17,6 +17,7 @@ use crate::format::FormatError;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name};
 pub use crate::layers::pin::PIN_LEASE;
+use crate::layers::pin::{self, Clocks, Verdict};
 use crate::time::Time;
 
 /// The chunks of one image.
@@ -33,7 +34,8 @@ pub struct Pin {
 struct Lease {
     /// Number of the image's table of contents, its last object.
     last: u64,
-    renewed: Time,
+    #[serde(flatten)]
+    term: pin::Lease,
 }
 
 fn decode(content: Bytes) -> Result<Lease, FormatError> {
@@ -72,7 +74,8 @@ impl Pin {
     /// # Errors
     /// When the bucket fails.
     pub fn renew(&self, bucket: &dyn Bucket, now: Time) -> anyhow::Result<()> {
-        let lease = serde_json::to_vec(&Lease { last: self.chunks.end, renewed: now })?;
+        let lease =
+            serde_json::to_vec(&Lease { last: self.chunks.end, term: pin::Lease::new(now) })?;
         write(bucket, &self.key(), &lease).map(drop)
     }
 }
@@ -82,7 +85,7 @@ pub(crate) struct Pins(Vec<(Name, u64)>);
 
 impl Pins {
     /// Reads them, and deletes those that have run out. `index` has been published.
-    pub(crate) fn read(bucket: &dyn Bucket, index: &Index, now: Time) -> anyhow::Result<Pins> {
+    pub(crate) fn read(bucket: &dyn Bucket, index: &Index, clocks: Clocks) -> anyhow::Result<Pins> {
         let mut pins = Vec::new();
         for name in names(bucket, index.volume, Folder::Pins)? {
             let (key, first) = (name.key(index.volume), Name { folder: Folder::Chunks, ..name });
@@ -91,8 +94,15 @@ impl Pins {
                 continue;
             }
             match read(bucket, &key, decode) {
-                Ok(Some(lease)) if now.since(lease.renewed) > PIN_LEASE => bucket.delete(&key)?,
-                Ok(lease) => pins.extend(lease.map(|lease| (first, lease.last))),
+                Ok(None) => {}
+                Ok(Some(Lease { last, term })) => match term.judge(clocks) {
+                    Verdict::Lasts => pins.push((first, last)),
+                    Verdict::Idle(term) => {
+                        write(bucket, &key, &serde_json::to_vec(&Lease { last, term })?)?;
+                        pins.push((first, last));
+                    }
+                    Verdict::RunOut => bucket.delete(&key)?,
+                },
                 Err(error) if error.is::<FormatError>() => {
                     tracing::warn!(
                         error = format!("{error:#}"),

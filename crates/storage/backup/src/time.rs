@@ -18,6 +18,12 @@ impl Time {
         Time(0).plus(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
+    /// The time since this host started, on a clock that is never set.
+    pub(crate) fn uptime() -> Time {
+        let since = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Time(0).plus(Duration::try_from(since).unwrap_or_default())
+    }
+
     /// A later moment.
     #[must_use]
     pub fn plus(self, duration: Duration) -> Time {

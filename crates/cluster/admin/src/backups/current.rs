@@ -15,6 +15,8 @@ use crate::names::known;
 const BEHIND_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the archivers to write their indexes.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
+/// A problem that ends sooner, such as one late answer of the control plane, fails no status.
+const PASSES_WITHIN: Duration = Duration::from_secs(3);
 const POLL_EVERY: Duration = Duration::from_millis(150);
 
 fn reported(index: &Index, archivers: &[ArchiverStatus]) -> Option<Time> {
@@ -25,8 +27,12 @@ fn reported(index: &Index, archivers: &[ArchiverStatus]) -> Option<Time> {
 /// archiver write its index first.
 pub fn extend_to_reported_time(index: &mut Index, archivers: &[ArchiverStatus]) {
     let time = reported(index, archivers);
+    let own = archivers.iter().find(|status| status.volume == index.volume);
+    let archived = own.and_then(|status| status.archived_lsn).unwrap_or(0);
     let newest = index.images.iter_mut().rfind(|image| image.from <= image.through);
-    if let Some((image, time)) = newest.filter(|image| image.open).zip(time) {
+    // The bucket may have lost what the archiver wrote.
+    let newest = newest.filter(|image| image.open && image.end.0 >= archived);
+    if let Some((image, time)) = newest.zip(time) {
         image.through = image.through.max(time);
     }
 }
@@ -55,7 +61,9 @@ pub(super) fn refresh(
     archivers: &[ArchiverStatus],
 ) {
     let is_behind = |index: &Index| {
-        let times = reported(index, archivers).zip(index.latest_time());
+        // Moments that a step of the clock has made doubtful are written, though not offered.
+        let written = index.latest_time().max(index.images.last().map(|image| image.through));
+        let times = reported(index, archivers).zip(written);
         times.is_some_and(|(reported, written)| reported.since(written) > BEHIND_MAX)
     };
     let mut behind: Vec<&mut Index> = indexes.iter_mut().filter(|index| is_behind(index)).collect();
@@ -73,6 +81,24 @@ pub(super) fn refresh(
     // A caller that may only read cannot ask.
     for index in behind.into_iter().filter(|_| !is_asked) {
         extend_to_reported_time(index, archivers);
+    }
+}
+
+/// The archivers' reports, after those of these volumes have had a moment to appear, or to get over a problem.
+pub(super) fn lasting_reports(
+    control: &Client,
+    volumes: &[VolumeId],
+) -> Option<Vec<ArchiverStatus>> {
+    let begun = Instant::now();
+    loop {
+        let archivers = control.backup().ok()?.archivers;
+        let is_well = |volume: &VolumeId| {
+            archivers.iter().any(|of| of.volume == *volume && of.problem.is_none())
+        };
+        if volumes.iter().all(is_well) || begun.elapsed() > PASSES_WITHIN {
+            return Some(archivers);
+        }
+        std::thread::sleep(POLL_EVERY);
     }
 }
 

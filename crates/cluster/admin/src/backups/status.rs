@@ -9,8 +9,9 @@ use backup::verification::Verification;
 use backup::{Index, Location, Time, catalog};
 use registry::{ArchiverStatus, BackupState, Client, NameSuffix};
 use serde::Serialize;
+use types::VolumeId;
 
-use super::current::{missing_backups, refresh};
+use super::current::{lasting_reports, missing_backups, refresh};
 use crate::names::known;
 
 /// The backups at one location.
@@ -27,6 +28,8 @@ pub struct Report {
     pub names: Vec<Name>,
     /// Why the bucket, or a volume's index, cannot be read or cannot be trusted.
     pub errors: Vec<String>,
+    /// Each backup that makes no progress, or whose last restore drill has failed.
+    pub failures: Vec<String>,
     /// What should be changed about the bucket or its credentials.
     pub warnings: Vec<String>,
 }
@@ -119,7 +122,7 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
         |(state, _): &(BackupState, _)| state.config.as_ref().is_some_and(|of| of.url == url);
     let running = control
         .and_then(|control| Some((control.backup().ok()?, control.volumes_in_brief().ok()?)));
-    let (state, live) = running.filter(is_own).unzip();
+    let (mut state, live) = running.filter(is_own).unzip();
     let (mut indexes, mut errors) = (Vec::new(), Vec::new());
     let mut recorded = Vec::new();
     let (mut drills, mut images) = (BTreeMap::new(), BTreeMap::new());
@@ -131,9 +134,16 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
                 Ok(all) => recorded = all,
                 Err(error) => errors.push(error),
             }
-            if let Some((control, state)) = control.zip(state.as_ref()) {
+            if let Some((control, state)) = control.zip(state.as_mut()) {
                 errors.extend(missing_backups(control, &bucket, &state.archivers));
                 refresh(control, &bucket, &mut indexes, &state.archivers);
+                // Writing those indexes may have shown that objects are missing.
+                let backed_up = indexes.iter().map(|index| index.volume);
+                let is_live = |id: &VolumeId| live.iter().flatten().any(|volume| volume.id == *id);
+                let expected = Vec::from_iter(backed_up.filter(is_live));
+                if let Some(archivers) = lasting_reports(control, &expected) {
+                    state.archivers = archivers;
+                }
             }
             for index in &indexes {
                 images.extend(
@@ -177,8 +187,10 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
         let described = volume(index, deleted, archivers, drills.remove(&index.volume));
         Volume { images: images.remove(&index.volume).unwrap_or(described.images), ..described }
     };
+    let volumes: Vec<Volume> = indexes.iter().filter(is_wanted).map(describe).collect();
     let report = Report {
-        volumes: indexes.iter().filter(is_wanted).map(describe).collect(),
+        failures: volumes.iter().flat_map(|volume| failures(volume, state.is_some())).collect(),
+        volumes,
         retention_seconds: state.and_then(|state| state.config).map(|of| of.retention_seconds),
         errors: errors.iter().map(|error| format!("{error:#}")).collect(),
         names,
@@ -186,6 +198,27 @@ pub fn status(control: Option<&Client>, location: &Location, only: Option<&str>)
         url,
     };
     with_hazards(report, hazards)
+}
+
+/// `is_running` says that the cluster backs up to this location.
+fn failures(volume: &Volume, is_running: bool) -> impl Iterator<Item = String> {
+    let name = &volume.name;
+    let needs_archiver = is_running && !volume.deleted && !volume.intervals.is_empty();
+    let problem = match &volume.archiver {
+        Some(archiver) => archiver.problem.as_deref(),
+        None => needs_archiver.then_some("it has no storage node to run on; see `sixfold doctor`"),
+    };
+    let problem =
+        problem.map(|why| format!("the backup of volume {name} makes no progress: {why}"));
+    // No drill follows that could clear the failure of a volume that is deleted or set aside.
+    let drill =
+        volume.verification.as_ref().filter(|_| !volume.deleted && !registry::is_set_aside(name));
+    let drill = drill.and_then(|drill| drill.error.as_ref()).map(|why| {
+        format!(
+            "the last restore drill of volume {name} has failed: {why}; correct that, and run `sixfold backup verify --volume {name}`"
+        )
+    });
+    problem.into_iter().chain(drill)
 }
 
 /// A backup that its bucket endangers has no restorable moments.

@@ -19,7 +19,8 @@ pub(super) fn run(args: &StatusArgs) -> anyhow::Result<()> {
     } else {
         text(&report)
     })?;
-    ensure!(report.errors.is_empty(), "{}", report.errors.join("\n"));
+    let failures = [report.errors, report.failures].concat();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
@@ -64,8 +65,11 @@ fn text(report: &Report) -> String {
             line("restorable", if report.errors.is_empty() { nothing } else { "unknown" });
         }
         for (at, interval) in volume.intervals.iter().enumerate() {
-            if at > 0 {
-                line("gap", "nothing between these intervals can be restored");
+            if let Some(before) = volume.intervals[..at].last() {
+                // The log goes on across a step of the clock.
+                let has_log = [&before.to_lsn, &before.from_lsn].contains(&&interval.from_lsn);
+                let what = if has_log { "no time" } else { "nothing" };
+                line("gap", &format!("{what} between these intervals can be restored"));
             }
             let positions = format!("LSN {} to {}", interval.from_lsn, interval.to_lsn);
             let times = interval.from_time.as_ref().zip(interval.to_time.as_ref());
@@ -100,6 +104,7 @@ fn text(report: &Report) -> String {
         if let Some(problem) = &archiver.problem {
             line("problem", problem);
         }
+        archiver.warnings.iter().for_each(|warning| line("warning", warning));
     }
     lines.join("\n")
 }

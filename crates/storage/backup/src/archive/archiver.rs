@@ -403,7 +403,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         for name in wanted {
             let requested = *self.requests.entry(name.clone()).or_insert(seen);
             let newest = self.index.images.last().filter(|image| image.open);
-            if let Some(image) = newest.filter(|_| self.tail.coverage.observed > requested) {
+            if let Some(image) = newest.filter(|_| self.tail.coverage.observed.time > requested) {
                 self.requests.remove(&name);
                 self.index
                     .snapshots

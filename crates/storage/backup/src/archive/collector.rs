@@ -6,6 +6,7 @@ use crate::bucket::{Bucket, names};
 use crate::catalog::is_newest;
 use crate::format::index::{Image, Index};
 use crate::format::keys::{Folder, Name};
+use crate::layers::pin::Clocks;
 use crate::pins::Pins;
 use crate::time::Time;
 
@@ -47,7 +48,7 @@ impl Collector {
             self.garbage = garbage;
         } else if is_newest(bucket, index.volume, index.generation)? {
             // After the index that dropped them, and before every deletion (rule B14).
-            let pins = Pins::read(bucket, index, wall)?;
+            let pins = Pins::read(bucket, index, Clocks { now: wall, steady: None })?;
             self.garbage.retain(|name| !pins.covers(*name));
             let kept = self.garbage.len().saturating_sub(DELETES_AT_ONCE);
             for name in self.garbage.split_off(kept) {

@@ -1,7 +1,7 @@
 //! Writes backups. Each storage node runs an [`agent`], which runs one archiver for each volume that the control plane
 //! assigns to it.
 //!
-//! Reading order: `tail` (following the log), `coverage` (which moments are complete), `incremental` (the archiver),
+//! Reading order: `clock` (the time as commits have it), `tail` (following the log), `coverage` (which moments are complete), `incremental` (the archiver),
 //! `turns` and `worker` (its threads), `saver` (a member's uploads for it),
 //! `claims` (what a location must hold), `watch` (its hazards), `names`, `retentions`, [`agent`].
 //! [`archiver`], `records`, `collector` and `lull` write format 1.
@@ -9,6 +9,7 @@
 pub mod agent;
 pub mod archiver;
 mod claims;
+mod clock;
 mod collector;
 mod coverage;
 #[doc(hidden)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use types::{GroupId, Lsn};
 
+use super::clock::{Clock, Reading};
 use super::coverage::Coverage;
 use crate::source::{Cluster, Reader, Survey};
 use crate::time::Time;
@@ -39,6 +40,8 @@ pub(super) trait Buffer {
 pub(super) struct Tail<C, B> {
     pub reader: Reader<C>,
     pub buffer: B,
+    /// The archiver of format 1 never reads it again, and so goes by this node's clock.
+    pub clock: Clock,
     pub coverage: Coverage,
     pub surveyed: Time,
     /// For a volume that follows another region: the commits before this moment have reached its nodes. Zero for
@@ -53,6 +56,7 @@ pub(super) struct Tail<C, B> {
 impl<C: Cluster, B: Buffer> Tail<C, B> {
     pub fn new(reader: Reader<C>, buffer: B) -> Tail<C, B> {
         Tail {
+            clock: Clock::new(Reading::of(&reader.cluster)),
             reader,
             buffer,
             coverage: Coverage::default(),
@@ -63,11 +67,21 @@ impl<C: Cluster, B: Buffer> Tail<C, B> {
         }
     }
 
+    pub fn read_clock(&mut self) -> Reading {
+        self.clock.read(Reading::of(&self.reader.cluster));
+        self.clock.reading()
+    }
+
+    /// The first moment after a step of the clock that the backup does not have yet.
+    pub fn take_step(&mut self) -> Option<Time> {
+        self.clock.take_step().inspect(|_| self.coverage.forget_times())
+    }
+
     pub fn noting<T>(&mut self, outcome: anyhow::Result<T>) -> Option<T> {
         outcome.map_err(|error| self.problem = Some(format!("{error:#}"))).ok()
     }
 
-    /// Finds out how far every group is. `now` is from before the list of groups was read.
+    /// Finds out how far every group is. `now` is this node's clock, from before the list of groups was read.
     pub fn survey(&mut self, now: Time) {
         self.problem = None;
         let refreshed = self.reader.refresh();
@@ -78,19 +92,20 @@ impl<C: Cluster, B: Buffer> Tail<C, B> {
         let volume = &self.reader.described.volume;
         let is_unannounced = bound > Some(self.reader.durable.end);
         self.unannounced_in = is_unannounced.then_some(volume.epoch);
-        let time = if registry::is_set_aside(&volume.name) || self.received_before == Some(Time(0))
-        {
-            // Moments after a rewind belong to the volume that has the name (rule B13).
-            None
-        } else if volume.writer.as_deref() == Some(registry::FOLLOWER) {
-            // That these nodes have nothing more does not mean that nothing more was committed (rule B5).
-            self.received_before.map(|time| time.min(now))
-        } else {
-            // With an old order, another region may have taken over since.
-            Some(self.received_before.filter(|time| now.since(*time) > ORDER_LASTS).unwrap_or(now))
-        };
-        if let Some((time, bound)) = time.zip(bound) {
-            self.coverage.observe(time, bound);
+        let moment =
+            if registry::is_set_aside(&volume.name) || self.received_before == Some(Time(0)) {
+                // Moments after a rewind belong to the volume that has the name (rule B13).
+                None
+            } else if volume.writer.as_deref() == Some(registry::FOLLOWER) {
+                // That these nodes have nothing more does not mean that nothing more was committed (rule B5).
+                self.received_before.map(|time| self.clock.received(time, now))
+            } else {
+                // With an old order, another region may have taken over since.
+                let ordered = self.received_before.filter(|time| now.since(*time) > ORDER_LASTS);
+                Some(self.clock.moment(self.clock.convert(ordered.unwrap_or(now))))
+            };
+        if let Some((moment, bound)) = moment.zip(bound) {
+            self.coverage.observe(moment, bound);
         }
         // Slow surveys must leave time to read the log.
         self.surveyed = self.reader.cluster.now();

@@ -17,10 +17,10 @@ use types::{Lsn, NodeId, VolumeId};
 
 use super::archiver::{Archiver, SURVEY_EVERY, Settings, newest_intact_index};
 use super::incremental::{
-    Coordinator, Done, HeldLogLost, Lane, Space, Standby, Start, Task, Tuning, check_location,
+    Coordinator, Done, HeldLogLost, Lane, Lost, Space, Standby, Start, Task, Tuning, check_location,
 };
 use super::turns::Turns;
-use crate::bucket::{Bucket as _, Location, Store, lock};
+use crate::bucket::{Bucket as _, ListedTwice, Location, Store, lock};
 use crate::engine::Engine;
 use crate::format::id::Kind;
 use crate::layers::objects::{Away, Objects, Stored};
@@ -107,6 +107,8 @@ pub(super) struct Worker {
     pub config: BackupConfig,
     pub orders: Mutex<Orders>,
     state: Mutex<State>,
+    /// Why the last generation ended, until the next one has recorded that.
+    lost: Mutex<Option<Lost>>,
 }
 
 impl Worker {
@@ -126,8 +128,8 @@ impl Worker {
             "backing up volume"
         };
         tracing::info!(%volume, url = config.url, "{what}");
-        let worker =
-            Arc::new(Worker { shared, volume, config, orders: orders.into(), state: state.into() });
+        let (orders, state, lost) = (orders.into(), state.into(), Mutex::default());
+        let worker = Arc::new(Worker { shared, volume, config, orders, state, lost });
         let own = Arc::clone(&worker);
         BACKUP.spawn("archiver", move || own.run())?;
         let own = Arc::clone(&worker);
@@ -197,6 +199,8 @@ impl Worker {
                     }
                     let outcome = self.drive(&Arc::new(bucket), &mut coordinator, orders);
                     let is_lost = outcome.as_ref().is_err_and(anyhow::Error::is::<HeldLogLost>);
+                    *lock(&self.lost) =
+                        outcome.as_ref().err().and_then(|error| error.downcast_ref().cloned());
                     standby = (!is_lost).then(|| coordinator.into_standby());
                     outcome
                 }
@@ -287,6 +291,7 @@ impl Worker {
         status.lag_bytes = standby.map_or(0, Standby::lag_bytes);
         if order.stand_by {
             (status.claim, status.problem, status.unannounced_in) = (None, None, None);
+            *lock(&self.lost) = None;
         }
         is_busy
     }
@@ -324,6 +329,7 @@ impl Worker {
             space: Arc::clone(&self.shared.space),
             random: self.random(),
             wants_base: orders.order.restart,
+            lost: lock(&self.lost).clone(),
         };
         let coordinator = Coordinator::start(&bucket, self.prompt_cluster(), start)?;
         Ok(Reached::Layers(bucket, Box::new(coordinator), orders))
@@ -427,6 +433,7 @@ impl Worker {
         (status.lag_bytes, status.held_bytes) = (coordinator.lag_bytes(), coordinator.held_bytes());
         (status.image_bytes, status.problem) = (coordinator.base_progress(), coordinator.problem());
         status.unannounced_in = coordinator.unannounced_in();
+        status.warnings = coordinator.warnings();
         status.archived_lsn = coordinator.archived().map(|end| end.0);
         status.held_from_lsn = status.archived_lsn;
         status.reaches_bucket = Some(coordinator.reaches_bucket());
@@ -436,6 +443,7 @@ impl Worker {
     /// Writes format 1 until every node knows format 3 (rule B21).
     fn archive_images(&self, bucket: &Store) -> anyhow::Result<()> {
         let (shared, retention) = (&self.shared, self.orders().retention);
+        let bucket = &ListedTwice(bucket);
         let mut archiver = Archiver::start(
             bucket,
             self.cluster(),

@@ -1,7 +1,7 @@
 //! The object store behind a few blocking calls. It must read and list what was written before; conditional writes
 //! are not needed.
 //!
-//! Reading order: `interface` (the calls), `parallel`, `location` (URLs), `store` (S3 and directories), `settings` (S3's
+//! Reading order: `interface` (the calls), `listed_twice`, `parallel`, `location` (URLs), `store` (S3 and directories), `settings` (S3's
 //! endpoint and credentials), `variables` and `profile` (files of them), `credentials` and `renewal` (checking and
 //! fetching them), `http` (the S3 client's transport), `retry`, `errors`,
 //! `refusal`, `encrypted`, `hazards` (what endangers a backup) and `lifecycle` (the bucket's rules).
@@ -13,6 +13,7 @@ mod hazards;
 mod http;
 mod interface;
 mod lifecycle;
+mod listed_twice;
 mod location;
 mod owner;
 mod parallel;
@@ -29,6 +30,7 @@ pub use encrypted::{StoredKey, rewrap, stored_keys};
 pub use hazards::Hazards;
 pub use interface::Bucket;
 pub(crate) use interface::{names, read, write};
+pub(crate) use listed_twice::ListedTwice;
 pub use location::Location;
 pub(crate) use parallel::{in_parallel, lock};
 pub use settings::{S3Settings, use_host_file};

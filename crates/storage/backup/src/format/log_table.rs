@@ -45,9 +45,9 @@ pub struct LogRef {
     pub generation: u64,
     /// Where it ends.
     pub point: Point,
-    /// The last moment that the log up to there restores.
+    /// The last moment that the log up to there restores, or [`LogRef::ACROSS_STEP`].
     pub through: Time,
-    /// The latest commit time in it; zero if it has no commit.
+    /// The latest commit time in it; zero if it has no commit. Across a step, the first moment after the object.
     pub committed: Time,
     /// Bytes of its content.
     pub bytes: u64,
@@ -56,6 +56,15 @@ pub struct LogRef {
 }
 
 impl LogRef {
+    /// Marks an object whose commit times may be from before and after a step of the clock.
+    pub const ACROSS_STEP: Time = Time(-1);
+
+    /// Whether it has that mark.
+    #[must_use]
+    pub fn is_across_step(&self) -> bool {
+        self.through == LogRef::ACROSS_STEP
+    }
+
     /// Its number.
     #[must_use]
     pub fn number(&self) -> u64 {

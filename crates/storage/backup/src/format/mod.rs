@@ -1,7 +1,7 @@
 //! The objects of a backup and their keys. Pure; `FORMAT.md` describes the bytes.
 //!
 //! Reading order: [`keys`], [`envelope`] (compression and checksum), [`index`], [`log`], [`chunk`]; then what
-//! later formats add: `id`, `log_table`, `batch_log`, `save`, `save_table`, `series`, `root`, and for reading format 2
+//! later formats add: `id`, `log_table`, `batch_log`, `save`, `save_table`, `periods`, `series`, `steps`, `root`, and for reading format 2
 //! `delta` and `manifest`. Those are public only for the tests.
 
 pub mod chunk;
@@ -22,6 +22,8 @@ pub mod log_table;
 #[doc(hidden)]
 pub mod manifest;
 #[doc(hidden)]
+pub mod periods;
+#[doc(hidden)]
 pub mod root;
 #[doc(hidden)]
 pub mod save;
@@ -29,6 +31,7 @@ pub mod save;
 pub mod save_table;
 #[doc(hidden)]
 pub mod series;
+mod steps;
 pub(crate) mod tenure;
 
 pub use fields::FormatError;

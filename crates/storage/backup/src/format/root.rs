@@ -1,6 +1,6 @@
 //! The index of formats 2 and 3. Everything else is found from it, and writing it is what makes a change count (rule B4).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use super::id::Id;
 use super::index::{Image, Index};
 use super::log_table::{LogRef, LogTable, Point};
 use super::manifest::Run;
+use super::periods::{Period, offered};
 use super::series::{Milestone, Series};
 use crate::time::Time;
 
@@ -35,6 +36,24 @@ pub struct Snapshot {
     pub replay: Option<Point>,
 }
 
+/// Where the newest objects begin, which are looked for in the bucket before an index is written (rule `look-before-publishing`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recent {
+    /// The number of the first log object.
+    pub log: u64,
+    /// The lowest name of a save or of a table's page.
+    pub objects: Id,
+}
+
+/// The last time that the location was found to have lost objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The `steady` clock then.
+    pub steady: Time,
+    /// What was missing.
+    pub what: String,
+}
+
 /// See the module's description.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
@@ -50,6 +69,15 @@ pub struct Root {
     pub series: Vec<Series>,
     /// The snapshots, by name.
     pub snapshots: BTreeMap<String, Snapshot>,
+    /// False if its archiver was of a release that did not record steps of the clock.
+    #[serde(default)]
+    pub knows_steps: bool,
+    /// `None` if its archiver did not look for its objects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recent: Option<Recent>,
+    /// `None` if nothing was ever found missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
 }
 
 impl Root {
@@ -74,7 +102,8 @@ impl Root {
                     && point.next_log <= series.last.next_log
             };
             let points = series.first.into_iter().chain([series.cut, series.last]);
-            let mut points = points.chain(root.snapshot_points(series));
+            let mut points =
+                points.chain(root.snapshot_points(series)).chain(series.clock.points());
             let replays = root.snapshots.values().filter(|of| of.series == series.number);
             let mut replays = replays.filter_map(|of| of.replay).chain([series.log_start()]);
             check(replays.all(is_within), "a series' log begins after its end")?;
@@ -125,19 +154,51 @@ impl Root {
         self.snapshots.contains_key(name) || self.base.snapshots.contains_key(name)
     }
 
+    /// The names of its snapshots, in either format.
+    #[must_use]
+    pub fn snapshot_names(&self) -> BTreeSet<String> {
+        self.snapshots.keys().chain(self.base.snapshots.keys()).cloned().collect()
+    }
+
     /// Adds the next log object to every open series.
     pub fn append(&mut self, log: LogRef) {
         self.base.next_log = log.point.next_log;
         self.log.recent.push(log);
         for series in self.series.iter_mut().filter(|series| series.is_open()) {
-            series.last = log.point;
-            series.through = series.through.max(log.through);
-            series.committed = series.committed.max(log.committed);
+            if self.knows_steps {
+                series.append(&log, self.base.steady);
+            } else {
+                series.last = log.point;
+                series.through = series.through.max(log.through);
+                series.committed = series.committed.max(log.committed);
+            }
         }
     }
 
+    /// Its log has every commit that was acknowledged before this moment.
+    pub(crate) fn vouch(&mut self, through: Time) {
+        for series in self.series.iter_mut().filter(|series| series.is_open()) {
+            series.vouch(through, self.base.steady);
+        }
+    }
+
+    /// The clock was stepped after the last commit in its log. Its moments go on with `from`.
+    pub(crate) fn step(&mut self, from: Time) {
+        for series in self.series.iter_mut().filter(|series| series.is_open()) {
+            series.step(series.last, from, self.base.steady);
+        }
+    }
+
+    /// The periods of all series, oldest first, each with the number of its series.
+    #[must_use]
+    pub fn periods(&self) -> Vec<(u64, Period)> {
+        let of = |series: &Series| Vec::from_iter(series.periods().map(|one| (series.number, one)));
+        self.series.iter().flat_map(of).collect()
+    }
+
     /// What it restores, as an index of format 1 would say it. A series appears as an image without chunks, whose
-    /// empty range of chunks is at the series' number.
+    /// empty range of chunks is at the series' number. After a step of the clock it appears as several, and the last one has
+    /// its present `through` even if that moment is not offered.
     #[must_use]
     pub fn view(&self) -> Index {
         let mut index = self.base.clone();
@@ -159,8 +220,27 @@ impl Root {
             stored_bytes: self.stored_bytes(series),
             ..Image::default()
         };
+        let periods = self.periods();
         for series in &self.series {
-            index.images.extend(series.first.map(|first| image(series, first, series.last)));
+            let Some(mut first) = series.first else { continue };
+            let mut images: Vec<Image> = Vec::new();
+            for (at, (_, period)) in
+                periods.iter().enumerate().filter(|(_, of)| of.0 == series.number)
+            {
+                let positions = Image { open: false, ..image(series, first, period.last) };
+                for (from, through) in offered(&periods, at) {
+                    images.push(Image { from, through, ..positions.clone() });
+                    first = period.last;
+                }
+            }
+            let is_present =
+                |last: &Image| (last.end, last.through) == (series.last.end, series.through);
+            if !images.last().is_some_and(is_present) {
+                let from = series.from.max(Time(series.through.0.saturating_add(1)));
+                images.push(Image { from, ..image(series, first, series.last) });
+            }
+            images.last_mut().into_iter().for_each(|last| last.open = series.is_open());
+            index.images.extend(images);
         }
         for (name, Snapshot { series, point, time, .. }) in &self.snapshots {
             let Some(series) = self.numbered(*series) else { continue };
@@ -186,7 +266,10 @@ impl Root {
     /// point. The archiver has run for `elapsed` since the last call.
     pub fn expire(&mut self, now: Time, elapsed: Duration, retention: Duration) {
         let steady = self.base.steady;
-        let is_old = |time: Time, then: Time| now.since(time).min(steady.since(then)) > retention;
+        // A time that lies in the future is from a wrong clock.
+        let is_old = |time: Time, then: Time| {
+            steady.since(then) > retention && (now.since(time) > retention || time > now)
+        };
         let newest = self.series.iter().rposition(|series| series.first.is_some());
         for (at, series) in self.series.iter_mut().enumerate() {
             let has_passed = |closed| is_old(series.through, closed);
@@ -194,15 +277,14 @@ impl Root {
                 (series.first, series.milestones) = (None, Vec::new());
             }
             let through = series.through;
-            let is_passed =
-                |next: &&Milestone| next.time <= through && is_old(next.time, next.steady);
+            let is_passed = |next: &&Milestone| {
+                (next.time <= through || series.has_stepped_since(next))
+                    && is_old(next.time, next.steady)
+            };
             let passed = series.milestones.iter().take_while(is_passed).count();
-            if let Some(first) = series.milestones.drain(..passed).next_back() {
-                (series.first, series.from) = (Some(first.point), series.from.max(first.time));
-                if let Some((saves, replay)) = series.saves.as_mut().zip(first.replay) {
-                    saves.replay = replay;
-                }
-            }
+            let first = series.milestones.drain(..passed).next_back();
+            first.iter().for_each(|first| series.begin_at(first));
+            series.limit_steps();
             let (point, time) = (series.last, through.max(series.committed));
             let is_due = series.milestones.last().is_none_or(|last| {
                 last.time != time && steady.since(last.steady) >= retention / MILESTONES

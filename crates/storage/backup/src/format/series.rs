@@ -8,6 +8,7 @@ use types::{Lsn, PageKey};
 use super::id::{Id, hex_key};
 use super::log_table::Point;
 use super::manifest::Run;
+use super::periods::Steps;
 use super::save_table::SaveTable;
 use crate::time::Time;
 
@@ -97,12 +98,15 @@ pub struct Series {
     pub cut: Point,
     /// The end of its log.
     pub last: Point,
-    /// The first moment that it restores.
+    /// The first moment of its current period, which is all of it unless the clock was stepped.
     pub from: Time,
-    /// The last one; may be before `from` while it is new.
+    /// The last one; may be before `from` while the period is new.
     pub through: Time,
-    /// The latest commit time in its log.
+    /// The latest commit time in that period.
     pub committed: Time,
+    /// Its earlier periods.
+    #[serde(default, skip_serializing_if = "Steps::is_empty")]
+    pub clock: Steps,
     /// When its log ended, on the index's `steady` clock; `None` while it is extended.
     pub closed: Option<Time>,
     /// Later candidates for `first`.
@@ -121,7 +125,7 @@ impl Series {
         self.closed.is_none()
     }
 
-    /// Whether it restores some moment.
+    /// Whether its current period restores some moment.
     #[must_use]
     pub fn has_moments(&self) -> bool {
         self.first.is_some() && self.from <= self.through

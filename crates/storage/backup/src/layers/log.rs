@@ -82,15 +82,34 @@ impl Objects<'_> {
         self.read(&self.key(Kind::Manifests, page.id), Page::decode)
     }
 
+    /// The log objects with these numbers, without those of format 1.
+    pub(crate) fn logs(self, root: &Root, numbers: Range<u64>) -> anyhow::Result<Vec<LogRef>> {
+        let pages = root.log.pages.iter().filter(|page| overlap(&page.numbers, &numbers));
+        let paged = self.each(pages.collect(), |page| self.page(page))?;
+        let listed = paged.into_iter().flatten().chain(root.log.recent.iter().copied());
+        Ok(listed.filter(|log| numbers.contains(&log.number())).collect())
+    }
+
     /// The keys of the log objects with these numbers.
     pub(crate) fn log_keys(self, root: &Root, numbers: Range<u64>) -> anyhow::Result<Vec<LogKey>> {
         let mut keys = unlisted_keys(root, numbers.clone());
-        let pages = root.log.pages.iter().filter(|page| overlap(&page.numbers, &numbers));
-        let paged = self.each(pages.collect(), |page| self.page(page))?;
-        let listed = paged.iter().flatten().chain(&root.log.recent);
-        let listed = listed.filter(|log| numbers.contains(&log.number()));
-        keys.extend(listed.map(|log| (self.log_key(log), log.bytes)));
+        keys.extend(self.logs(root, numbers)?.iter().map(|log| (self.log_key(log), log.bytes)));
         Ok(keys)
+    }
+
+    /// Adds the steps of the clock to an index that an earlier release wrote. That reads its whole table of log objects.
+    pub(crate) fn find_steps(self, root: &mut Root) -> anyhow::Result<()> {
+        if root.knows_steps {
+            return Ok(());
+        }
+        for at in 0..root.series.len() {
+            let series = &root.series[at];
+            let Some(first) = series.first else { continue };
+            let logs = self.logs(root, first.next_log..series.last.next_log)?;
+            root.series[at].find_steps(&logs);
+        }
+        root.knows_steps = true;
+        Ok(())
     }
 
     /// A log object among `numbers` whose end and latest commit time match. What matches one must match any greater.

@@ -50,6 +50,7 @@ pub(crate) fn is_damage(error: &anyhow::Error) -> bool {
 }
 
 /// An index as it is stored.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and taken apart at once")]
 pub(crate) enum Stored {
     Images(Index),
     Layers(Root),
@@ -84,6 +85,11 @@ impl<'a> Objects<'a> {
 
     pub fn log_key(self, log: &LogRef) -> String {
         format!("{}/{}", Kind::Log.of(self.volume), log.entry())
+    }
+
+    /// The mark of a snapshot that has been taken.
+    pub fn taken_key(self, name: &str) -> String {
+        format!("{}/{name}", Kind::Taken.of(self.volume))
     }
 
     pub fn missing(self, key: &str) -> anyhow::Error {
@@ -124,6 +130,41 @@ impl<'a> Objects<'a> {
         })
     }
 
+    /// Fails if an object is missing. It must not be an empty one.
+    pub fn check_exists(self, key: &str) -> anyhow::Result<()> {
+        self.bucket.get_range(key, 0..1)?.map(drop).ok_or_else(|| self.missing(key))
+    }
+
+    /// Fails unless the location has this index, or a later one that has replaced it.
+    pub fn check_index(self, id: Id) -> anyhow::Result<()> {
+        let checked = self.check_exists(&self.key(Kind::Index, id));
+        if !checked.as_ref().is_err_and(is_damage) {
+            return checked;
+        }
+        let later = self.bucket.list_after(&Kind::Index.of(self.volume), &id.to_string(), 1)?;
+        if later.iter().any(|entry| Id::parse(entry).is_some()) { Ok(()) } else { checked }
+    }
+
+    /// Fails if one of these log objects, which are in order, is missing.
+    pub fn check_logs(self, logs: &[LogRef]) -> anyhow::Result<()> {
+        let folder = Kind::Log.of(self.volume);
+        for batch in logs.chunks(LISTED_AT_ONCE / 2) {
+            let before = Id { generation: batch[0].generation, number: batch[0].number() };
+            // Listing a directory takes as long as it has objects.
+            let mut listed = BTreeSet::new();
+            if !self.bucket.is_directory() {
+                listed.extend(self.bucket.list_after(
+                    &folder,
+                    &before.to_string(),
+                    LISTED_AT_ONCE,
+                )?);
+            }
+            let unlisted = batch.iter().filter(|log| !listed.contains(&log.entry()));
+            self.each(unlisted.collect(), |log| self.check_exists(&self.log_key(log)))?;
+        }
+        Ok(())
+    }
+
     /// Fails if a folder lacks one of these objects. Of very many, only the oldest are looked for.
     pub fn check_listed(self, folder: &str, needed: &BTreeSet<Id>) -> anyhow::Result<()> {
         let mut waiting = needed.iter().peekable();
@@ -135,7 +176,7 @@ impl<'a> Objects<'a> {
             let is_listed = |id: &&Id| entries.len() < LISTED_AT_ONCE || Some(*id) <= found.last();
             while let Some(id) = waiting.next_if(is_listed) {
                 if !found.contains(id) {
-                    return Err(self.missing(&format!("{folder}/{id}")));
+                    self.check_exists(&format!("{folder}/{id}"))?;
                 }
             }
         }
@@ -165,11 +206,12 @@ impl<'a> Objects<'a> {
         self.check_mounted().map(|()| bytes)
     }
 
-    /// Deletes these objects of a folder, unless a later generation exists. One that comes afterwards starts from an
-    /// index that does not need them (rule B8).
-    pub fn delete_all(self, folder: &str, entries: &[String]) -> anyhow::Result<()> {
+    /// Deletes objects of a folder that `index` does not need, unless a later generation exists. One that comes afterwards
+    /// starts from an index that does not need them (rule B8). A location that has returned to before `index` may need them.
+    pub fn delete_all(self, index: Id, folder: &str, entries: &[String]) -> anyhow::Result<()> {
         if !entries.is_empty() {
             self.check_claim()?;
+            self.check_index(index)?;
         }
         for batch in entries.chunks(DELETES_AT_ONCE) {
             let delete = |entry| self.bucket.delete(&format!("{folder}/{entry}"));

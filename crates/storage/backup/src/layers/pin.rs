@@ -1,4 +1,4 @@
-//! Keeps the saves, chunks and delta files of a restore in the bucket while it is read (rule B14). Like the pin of an image,
+//! Keeps the saves, log objects, chunks and delta files of a restore in the bucket while it is read (rule B14). Like the pin of an image,
 //! it is a lease; the list of its objects is a second object, which is written once.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::objects::{Objects, Stored};
-use crate::bucket::{read, write};
+use crate::bucket::{Bucket as _, ListedTwice, read, write};
 use crate::format::FormatError;
 use crate::format::id::{Id, Kind};
 use crate::time::Time;
@@ -18,9 +18,54 @@ use crate::time::Time;
 /// How long a pin lasts without being renewed.
 pub const PIN_LEASE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-#[derive(Serialize, Deserialize)]
-struct Lease {
+/// A pin that is in use is renewed sooner.
+const IDLE_AFTER: Duration = Duration::from_secs(2 * 3600);
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Lease {
     renewed: Time,
+    /// The backup's `steady` clock when a collector first found it idle. A renewal removes this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    idle_since: Option<Time>,
+}
+
+/// The clocks that a collector judges leases by.
+#[derive(Clone, Copy)]
+pub(crate) struct Clocks {
+    pub now: Time,
+    /// The time that archivers have run, unless none advances it any more.
+    pub steady: Option<Time>,
+}
+
+pub(crate) enum Verdict {
+    Lasts,
+    /// It lasts, and is to be stored like this.
+    Idle(Lease),
+    RunOut,
+}
+
+impl Lease {
+    pub fn new(renewed: Time) -> Lease {
+        Lease { renewed, idle_since: None }
+    }
+
+    /// A lease runs out only by both clocks, so no jump of one ends it (rule B12).
+    pub fn judge(self, Clocks { now, steady }: Clocks) -> Verdict {
+        let age = now.since(self.renewed);
+        let is_ahead = self.renewed.since(now) > IDLE_AFTER;
+        match (steady, self.idle_since) {
+            (None, _) if age > PIN_LEASE => Verdict::RunOut,
+            (Some(steady), None) if age > IDLE_AFTER || is_ahead => {
+                Verdict::Idle(Lease { idle_since: Some(steady), ..self })
+            }
+            (Some(steady), Some(since))
+                if steady.since(since) > PIN_LEASE && (age > PIN_LEASE || is_ahead) =>
+            {
+                Verdict::RunOut
+            }
+            _ => Verdict::Lasts,
+        }
+    }
 }
 
 /// What one pin keeps, or all of them.
@@ -31,6 +76,8 @@ pub(crate) struct Pinned {
     /// Each with its group. A save keeps its files.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub saves: BTreeSet<(u32, Id)>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub log: BTreeSet<Id>,
 }
 
 fn decode<T: DeserializeOwned>(content: Bytes) -> Result<T, FormatError> {
@@ -55,7 +102,8 @@ impl Objects<'_> {
     /// Fails if an index has announced the deletion of what index `planned_from` needs. Only a later one can have.
     fn check_not_swept(self, planned_from: Id) -> anyhow::Result<()> {
         let folder = Kind::Index.of(self.volume);
-        let later = self.bucket.list_after(&folder, &planned_from.to_string(), usize::MAX)?;
+        let later =
+            ListedTwice(self.bucket).list_after(&folder, &planned_from.to_string(), usize::MAX)?;
         let Some(newest) = later.iter().filter_map(|entry| Id::parse(entry)).max() else {
             return Ok(());
         };
@@ -68,8 +116,11 @@ impl Objects<'_> {
 
     /// Extends a pin's lease.
     pub(crate) fn renew(self, pin: Id, now: Time) -> anyhow::Result<()> {
-        let lease = serde_json::to_vec(&Lease { renewed: now })?;
-        write(self.bucket, &self.key(Kind::Leases, pin), &lease).map(drop)
+        self.put_lease(pin, Lease::new(now))
+    }
+
+    fn put_lease(self, pin: Id, lease: Lease) -> anyhow::Result<()> {
+        write(self.bucket, &self.key(Kind::Leases, pin), &serde_json::to_vec(&lease)?).map(drop)
     }
 
     /// Removes a pin. The lease goes last, because pins are found by it.
@@ -79,17 +130,20 @@ impl Objects<'_> {
     }
 
     /// Every object that is pinned. Removes the pins that have run out.
-    pub(crate) fn pinned(self, now: Time) -> anyhow::Result<Pinned> {
+    pub(crate) fn pinned(self, clocks: Clocks) -> anyhow::Result<Pinned> {
         let mut kept = Pinned::default();
-        let entries = self.bucket.list(&Kind::Leases.of(self.volume))?;
+        let entries = ListedTwice(self.bucket).list(&Kind::Leases.of(self.volume))?;
         for pin in entries.iter().filter_map(|entry| Id::parse(entry)) {
             match read(self.bucket, &self.key(Kind::Leases, pin), decode::<Lease>) {
-                Ok(Some(lease)) if now.since(lease.renewed) > PIN_LEASE => {
-                    self.release(pin)?;
-                    continue;
-                }
-                Ok(_) => {}
-                Err(error) if error.is::<FormatError>() => self.renew(pin, now)?,
+                Ok(lease) => match lease.map_or(Verdict::Lasts, |lease| lease.judge(clocks)) {
+                    Verdict::Lasts => {}
+                    Verdict::Idle(lease) => self.put_lease(pin, lease)?,
+                    Verdict::RunOut => {
+                        self.release(pin)?;
+                        continue;
+                    }
+                },
+                Err(error) if error.is::<FormatError>() => self.renew(pin, clocks.now)?,
                 Err(error) => return Err(error),
             }
             if let Some(pinned) = read(self.bucket, &self.key(Kind::Pinned, pin), decode::<Pinned>)?
@@ -97,6 +151,7 @@ impl Objects<'_> {
                 kept.chunks.extend(pinned.chunks);
                 kept.deltas.extend(pinned.deltas);
                 kept.saves.extend(pinned.saves);
+                kept.log.extend(pinned.log);
             }
         }
         Ok(kept)

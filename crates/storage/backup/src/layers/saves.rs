@@ -58,6 +58,12 @@ impl Objects<'_> {
         Ok(save)
     }
 
+    /// Fails if a save's list of files, or one of their parts, is missing.
+    pub(crate) fn check_save(self, listed: &SaveRef) -> anyhow::Result<()> {
+        let parts = self.listed_save(listed)?.parts().map(|(id, _)| id).collect();
+        self.check_listed(&self.folder(listed.group).path(), &parts)
+    }
+
     /// Some bytes of a file, checked. It takes one request for each part that has some.
     pub(crate) fn read_file(
         self,

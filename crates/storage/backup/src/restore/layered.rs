@@ -18,6 +18,7 @@ use crate::format::id::Id;
 use crate::format::index::Image;
 use crate::format::log::LogObject;
 use crate::format::log_table::{LogRef, Point};
+use crate::format::periods::Period;
 use crate::format::root::Root;
 use crate::format::series::Series;
 use crate::layers::log::{LogKey, Which};
@@ -60,43 +61,59 @@ pub(super) fn find_end(
     }
     let first = series.first.context("the series has expired")?;
     let numbers = first.next_log..series.last.next_log;
-    let read = |log: &LogRef| objects.log_object(log);
-    let at = |log: &LogRef, span: Span| Point { record: span.start, end: span.end, ..log.point };
-    let commits = |object: &LogObject| -> Vec<(Span, Time)> {
-        let timed = |record: &protocol::Record| {
-            Some((record.span, engine.time_of(record, object.archived)?))
-        };
-        object.records.iter().filter_map(timed).collect()
-    };
     match *target {
         Target::Lsn(limit) if limit < series.last.end => {
             let log = objects.find_log(root, (Which::First, numbers), |end, _| end > limit)?;
             let log =
                 log.with_context(|| format!("the backup lists no log object with LSN {limit}"))?;
-            let object = read(&log)?;
+            let object = objects.log_object(&log)?;
             let spans = object.records.iter().map(|record| record.span);
             let last = spans.take_while(|span| span.end <= limit).last().unwrap_or(object.after);
-            let commit = commits(&object).into_iter().rfind(|(span, _)| span.end <= limit);
-            Ok((at(&log, last), commit.map(|(_, time)| time)))
+            let commit = commits(&object, engine).rfind(|(span, _)| span.end <= limit);
+            Ok((point_at(&log, last), commit.map(|(_, time)| time)))
         }
         Target::Time(limit) => {
-            let later = (Which::First, numbers.clone());
-            let later = objects.find_log(root, later, |_, committed| committed > limit)?;
-            let last_commit = |log: &LogRef| -> anyhow::Result<_> {
-                let last =
-                    commits(&read(log)?).into_iter().take_while(|(_, time)| *time <= limit).last();
-                Ok(last.map(|(span, time)| (at(log, span), Some(time))))
-            };
-            if let Some(found) = later.as_ref().map(last_commit).transpose()?.flatten() {
-                return Ok(found);
-            }
-            let before =
-                (Which::Last, numbers.start..later.map_or(numbers.end, |log| log.number()));
-            let before = objects.find_log(root, before, |_, committed| committed > Time(0))?;
-            Ok(before.as_ref().map(last_commit).transpose()?.flatten().unwrap_or((first, None)))
+            let period = series.periods().find(|period| period.covers(limit));
+            let period = period.context("the moment has expired")?;
+            find_moment(objects, (root, &period), limit, engine)
         }
         _ => Ok((series.last, Some(series.committed).filter(|time| *time > Time(0)))),
     }
+}
+
+/// Where a restore to one of a period's moments ends, and the time of its last commit if that is known.
+pub(super) fn find_moment(
+    objects: Objects<'_>,
+    (root, period): (&Root, &Period),
+    limit: Time,
+    engine: Engine,
+) -> anyhow::Result<(Point, Option<Time>)> {
+    let numbers = period.first.next_log..period.last.next_log;
+    let later = (Which::First, numbers.clone());
+    let later = objects.find_log(root, later, |_, committed| committed > limit)?;
+    let last_commit = |log: &LogRef| -> anyhow::Result<_> {
+        let object = objects.log_object(log)?;
+        let last = commits(&object, engine).take_while(|(_, time)| *time <= limit).last();
+        Ok(last.map(|(span, time)| (point_at(log, span), Some(time))))
+    };
+    if let Some(found) = later.as_ref().map(last_commit).transpose()?.flatten() {
+        return Ok(found);
+    }
+    let before = (Which::Last, numbers.start..later.map_or(numbers.end, |log| log.number()));
+    let before = objects.find_log(root, before, |_, committed| committed > Time(0))?;
+    Ok(before.as_ref().map(last_commit).transpose()?.flatten().unwrap_or((period.first, None)))
+}
+
+/// The point after one of a log object's records.
+fn point_at(log: &LogRef, record: Span) -> Point {
+    Point { record: record.start, end: record.end, ..log.point }
+}
+
+fn commits(object: &LogObject, engine: Engine) -> impl DoubleEndedIterator<Item = (Span, Time)> {
+    let timed = move |record: &protocol::Record| {
+        Some((record.span, engine.time_of(record, object.archived)?))
+    };
+    object.records.iter().filter_map(timed)
 }
 
 impl Layered {
@@ -158,12 +175,15 @@ impl Layered {
         })
     }
 
-    /// Pins the base.
+    /// Pins the base and the log.
     pub fn pin(&self, bucket: &dyn Bucket, now: Time) -> anyhow::Result<Id> {
-        let needed = match &self.base {
+        let mut needed = match &self.base {
             Base::Pieces(pieces) => pieces.needed(),
             Base::Saves(saves) => saves.needed(),
         };
+        needed
+            .log
+            .extend(self.log.iter().filter_map(|(key, _)| Id::parse(key.rsplit('/').next()?)));
         Objects::new(bucket, self.volume).pin(self.index, &needed, now)
     }
 

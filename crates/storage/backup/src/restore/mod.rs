@@ -1,6 +1,6 @@
 //! Makes a new volume from a backup, or from a live volume.
 //!
-//! Reading order: [`plan`] (where the log ends); `layered` with `saved` and `pieces` (reading formats 3 and 2), `objects`
+//! Reading order: `log_end` (what to wait for), [`plan`] (where the log ends); `layered` with `saved` and `pieces` (reading formats 3 and 2), `objects`
 //! (format 1); `window`, `deltas` and [`replay`] (the records of the new volume), [`target`] (writing them), [`drill`]
 //! and `audit` (`backup verify`); then, for volumes whose segments are seeded: [`seed`] (asking the nodes), [`lazy`],
 //! `bucket_clone` and [`download`] (lazy restore), [`clone_point`] and [`mod@clone`].
@@ -15,6 +15,8 @@ pub mod download;
 pub mod drill;
 mod layered;
 pub mod lazy;
+#[doc(hidden)]
+pub mod log_end;
 mod objects;
 mod pieces;
 pub mod plan;

@@ -4,15 +4,16 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use types::{Lsn, PageKey};
 
 use super::Report;
-use super::layered::{Layered, find_end};
+use super::layered::{Layered, find_end, find_moment};
 use super::objects::Objects;
 use crate::bucket::Bucket;
 use crate::engine::{Engine, Redo};
 use crate::format::index::{Image, Index};
+use crate::format::root::Root;
 use crate::layers;
 pub use crate::restore_target::Target;
 use crate::time::Time;
@@ -50,10 +51,15 @@ impl Plan {
         engine: Engine,
         report: Report<'_>,
     ) -> anyhow::Result<Plan> {
-        let image = choose(&index, target).with_context(|| refusal(&index, target))?.clone();
-        if image.series().is_some() {
+        let is_series = |image: &Image| image.series().is_some();
+        // Only the stored index knows the moments that a step of the clock has made doubtful.
+        let may_be_doubtful =
+            matches!(target, Target::Time(_)) && index.images.iter().any(is_series);
+        let chosen = choose(&index, target).cloned();
+        if chosen.as_ref().map_or(may_be_doubtful, is_series) {
             return Plan::layered(bucket, index, target, engine, report);
         }
+        let image = chosen.with_context(|| refusal(&index, target))?;
         let (mut end, mut last_commit, mut groups) = (image.start, None, image.groups);
         let (mut groups_seen, mut is_past) = (groups, false);
         let objects = Objects { bucket, index: &index, image: &image };
@@ -107,11 +113,18 @@ impl Plan {
     ) -> anyhow::Result<Plan> {
         report("searching the log", 0, 1)?;
         let objects = layers::objects::Objects::new(bucket, index.volume);
-        let root = objects.root()?;
+        let mut root = objects.root()?;
+        if let Target::Time(_) = target {
+            objects.find_steps(&mut root)?;
+        }
         let current = root.view();
-        let mut image =
-            choose(&current, target).with_context(|| refusal(&current, target))?.clone();
-        // An archiver that takes over has not got what the last one was still uploading.
+        let Some(mut image) = choose(&current, target).cloned() else {
+            if let Target::Time(time) = *target {
+                check_not_doubtful(objects, &root, time, engine)?;
+            }
+            bail!(refusal(&current, target));
+        };
+        // An archiver that takes over has not got what the last one was still uploading, and a listing may lack objects.
         let known = index.images.last().map_or(Lsn::ZERO, |image| image.end);
         ensure!(
             *target != Target::Latest || known <= image.end,
@@ -167,6 +180,36 @@ fn choose<'a>(index: &'a Index, target: &Target) -> Option<&'a Image> {
         Target::Lsn(at) => images.find(|image| (image.consistent..=image.end).contains(at)),
         Target::Snapshot(name) => index.snapshots.get(name),
     }
+}
+
+/// A step of the clock has left a time without one meaning.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the clock was set back, so {time} does not mean one moment of volume {volume}; choose a position instead, earliest first:{choices}"
+)]
+pub struct Doubtful {
+    time: Time,
+    volume: String,
+    choices: String,
+}
+
+/// Refuses a moment that is not offered although the clock has shown it, and gives the position for each time that it did.
+fn check_not_doubtful(
+    objects: layers::objects::Objects<'_>,
+    root: &Root,
+    time: Time,
+    engine: Engine,
+) -> anyhow::Result<()> {
+    let mut choices = String::new();
+    for (_, period) in root.periods().iter().filter(|(_, period)| period.covers(time)) {
+        let (point, _) = find_moment(objects, (root, period), time, engine)?;
+        let (position, from, through) = (point.end, period.from, period.through);
+        choices +=
+            &format!("\n  --to-lsn {position}  (while the clock went from {from} to {through})");
+    }
+    ensure!(choices.is_empty(), Doubtful { time, volume: root.base.name.clone(), choices });
+    Ok(())
 }
 
 fn refusal(index: &Index, target: &Target) -> String {

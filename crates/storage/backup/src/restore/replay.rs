@@ -112,7 +112,7 @@ pub fn replay(
     let mut log = BTreeMap::new();
     let contents = match &plan.layered {
         Some(layered) => {
-            // The log is not pinned, and may expire while the pages are written.
+            // A restore that may only read the bucket has no pin, so its log may expire while the pages are written.
             log = layered.fetch_log(bucket)?;
             layered.pages((bucket, plan.redo.get()), &mut *report, put_pages)?;
             layered.contents(plan.has_redo())

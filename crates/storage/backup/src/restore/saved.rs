@@ -73,10 +73,7 @@ impl SavedGroups {
 
     /// Fails if an object of the first groups is missing.
     pub fn check_present(&self, objects: Objects<'_>) -> anyhow::Result<()> {
-        let check = |listed: &SaveRef| {
-            let parts = objects.listed_save(listed)?.parts().map(|(id, _)| id).collect();
-            objects.check_listed(&objects.folder(listed.group).path(), &parts)
-        };
+        let check = |listed| objects.check_save(listed);
         objects.each(self.0.values().take(CHECKED_GROUPS_MAX).collect(), check).map(drop)
     }
 

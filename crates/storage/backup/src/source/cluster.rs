@@ -35,6 +35,12 @@ pub trait Cluster {
     /// The clock.
     fn now(&self) -> Time;
 
+    /// A clock that is never set. Only differences between its readings mean anything.
+    #[doc(hidden)]
+    fn uptime(&self) -> Time {
+        Time::uptime()
+    }
+
     /// Brings a description up to date, and returns the groups whose members may have changed.
     #[doc(hidden)]
     fn refresh(&mut self, known: &mut WithEngine<VolumeInfo>) -> anyhow::Result<Vec<GroupId>> {

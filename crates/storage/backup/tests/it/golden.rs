@@ -69,10 +69,10 @@ fn a_backup_in_format_3_restores() {
     check_fixture("tests/format-3.txt");
 }
 
-/// The file has lines `object KEY HEX`, `empty KEY` and `restores TARGET RESULT`.
-fn check_fixture(path: &str) {
-    let shared = Shared(Mutex::new(World::default()));
-    let mut restores = 0;
+/// Puts a file's objects into the bucket, and returns its targets with their results. It has lines `object KEY HEX`,
+/// `empty KEY` and `restores TARGET RESULT`.
+pub fn load_fixture(shared: &Shared, path: &str) -> Vec<(String, String)> {
+    let mut restores = Vec::new();
     for line in std::fs::read_to_string(path).expect("a fixture").lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["object", key, hex] => {
@@ -81,14 +81,20 @@ fn check_fixture(path: &str) {
                 shared.lock().objects.insert(key.to_owned(), object.into());
             }
             ["empty", key] => drop(shared.lock().objects.insert(key.to_owned(), Vec::new().into())),
-            ["restores", to, expected] => {
-                assert_eq!(result(&shared, &target(to)), expected, "{to}");
-                restores += 1;
-            }
+            ["restores", to, expected] => restores.push((to.to_owned(), expected.to_owned())),
             _ => panic!("unknown line {line}"),
         }
     }
-    assert_eq!(restores, 4);
+    restores
+}
+
+fn check_fixture(path: &str) {
+    let shared = Shared(Mutex::new(World::default()));
+    let restores = load_fixture(&shared, path);
+    assert_eq!(restores.len(), 4);
+    for (to, expected) in restores {
+        assert_eq!(result(&shared, &target(&to)), expected, "{to}");
+    }
     check_objects(&shared, &find(&shared, "main").expect("a backup"), &mut quiet).expect("intact");
     let drill = Verification::read(&shared, VOLUME).expect("readable").expect("recorded");
     assert_eq!(drill.passed, Some(Time(1)));

@@ -138,6 +138,11 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
                 format!("`sixfold backup status` says why; correct that, and run `sixfold backup verify --volume {}`", volume.name),
             );
         }
+        for warning in archiver.iter().flat_map(|archiver| &archiver.warnings) {
+            let (what, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "correct that"));
+            let message = format!("in the backup of volume {}, {what}", volume.name);
+            findings.problem(Level::Warning, message, remedy);
+        }
         let node = archiver.map(|archiver| archiver.node);
         if let Some(node) = node.filter(|node| control.survey.check_up(node.as_str()).is_err()) {
             findings.problem(

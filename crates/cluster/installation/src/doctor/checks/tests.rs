@@ -345,6 +345,11 @@ fn a_backup_may_be_off_behind_stuck_or_unassigned() {
         |facts| control(facts).backup.archivers[0].problem = problem,
         &[("backup", Failure, "access denied")],
     );
+    let warnings = vec!["the clock was stepped; run an NTP client".to_owned()];
+    expect(
+        |facts| control(facts).backup.archivers[0].warnings = warnings,
+        &[("backup", Warning, "the clock was stepped")],
+    );
     expect(
         |facts| control(facts).backup.archivers.clear(),
         &[("backup", Warning, "no storage node")],

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use types::{GroupId, Lsn, Span};
 use wire::{Batch, BatchBuilder, Change, ChangeView, PackedBatch, PartCursor, PartMeta};
 
+use crate::archive::clock::CommitTimes;
 use crate::archive::tail::Buffer;
 use crate::engine::Engine;
 use crate::source::{Cluster, HOLD_KEYS, Reader, Survey};
-use crate::time::Time;
 
 /// A batch counts as at least one in so many of its decompressed bytes, which bounds what a reader decodes at once.
 const EXPANSION_COUNTED: usize = 4;
@@ -33,7 +33,7 @@ struct Entry {
 struct Released {
     entries: Vec<Entry>,
     bytes: usize,
-    committed: Option<Time>,
+    committed: Option<CommitTimes>,
 }
 
 /// The content of a log object.
@@ -43,8 +43,8 @@ pub(super) struct Sealed {
     pub batches: Vec<(Lsn, Bytes)>,
     /// End of the last part of each group that has one.
     pub groups: BTreeMap<GroupId, Lsn>,
-    /// The latest commit time, as the records have it.
-    pub committed: Option<Time>,
+    /// As the records have them.
+    pub committed: Option<CommitTimes>,
 }
 
 /// One group's next parts, of which there is at least one.
@@ -109,9 +109,10 @@ impl Queue {
         let entry = &mut released.entries[at];
         entry.upto = self.head.span.end;
         entry.has_held_log |= self.has_held_log;
-        if !self.body.is_empty() {
-            let time = (engine.commit_time)(&plain[self.body.clone()]);
-            released.committed = released.committed.max(time);
+        if !self.body.is_empty()
+            && let Some(time) = (engine.commit_time)(&plain[self.body.clone()])
+        {
+            released.committed = Some(CommitTimes::with(released.committed, time));
         }
     }
 }

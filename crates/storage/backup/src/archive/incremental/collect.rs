@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use super::collect_saves::{self, Swept};
 use crate::archive::archiver::INDEXES_KEPT;
+use crate::bucket::ListedTwice;
 use crate::format::id::{Id, Kind};
 use crate::format::keys::Folder;
 use crate::format::root::Root;
 use crate::layers::needs;
 use crate::layers::objects::Objects;
+use crate::layers::pin::Clocks;
 use crate::pins::Pins;
 use crate::time::Time;
 
@@ -27,6 +29,8 @@ pub(super) struct Collect {
     pub unfinished: u64,
     /// What earlier collections have done, and then this one.
     pub swept: Swept,
+    /// False for a deleted volume, whose `steady` clock has stopped.
+    pub has_archiver: bool,
 }
 
 /// The objects that an index names, and the numbers of its log.
@@ -59,11 +63,14 @@ impl Collect {
     pub fn run(&mut self, objects: Objects<'_>, now: Time) -> anyhow::Result<bool> {
         let Objects { bucket, volume, .. } = objects;
         objects.check_mounted()?;
-        let (pinned, images) = (objects.pinned(now)?, Pins::read(bucket, &self.root.base, now)?);
+        let clocks = Clocks { now, steady: self.has_archiver.then_some(self.root.base.steady) };
+        let pinned = objects.pinned(clocks)?;
+        let images = Pins::read(&ListedTwice(bucket), &self.root.base, clocks)?;
         objects.check_mounted()?;
         let is_pinned = |kind: Kind, id: Id| match kind {
             Kind::Chunks => pinned.chunks.contains(&id) || images.covers(id.name(Folder::Chunks)),
             Kind::Deltas => pinned.deltas.contains(&id),
+            Kind::Log => pinned.log.contains(&id),
             _ => false,
         };
         let mut needed = Needed { objects: BTreeSet::new(), log: self.root.needed_log_numbers() };
@@ -86,7 +93,7 @@ impl Collect {
                 Some(_) if garbage.len() < GARBAGE_MAX => garbage.push(entry.to_owned()),
                 _ => {}
             })?;
-            objects.delete_all(&folder, &garbage)?;
+            objects.delete_all(self.root.id(), &folder, &garbage)?;
             Ok(garbage.len() < GARBAGE_MAX)
         };
         let mut has_more = false;

@@ -84,7 +84,7 @@ pub(super) fn collect(
             continue;
         }
         swept.remove(&group);
-        match sweep(objects, group, &kept, unfinished) {
+        match sweep(objects, root, group, &kept, unfinished) {
             Ok(true) => drop(swept.insert(group, kept)),
             Ok(false) => is_left = true,
             // Nothing says which files a save without its list needs.
@@ -100,7 +100,13 @@ pub(super) fn collect(
 }
 
 /// Returns whether it has deleted all that is not kept.
-fn sweep(objects: Objects<'_>, group: u32, kept: &Kept, unfinished: Id) -> anyhow::Result<bool> {
+fn sweep(
+    objects: Objects<'_>,
+    root: &Root,
+    group: u32,
+    kept: &Kept,
+    unfinished: Id,
+) -> anyhow::Result<bool> {
     let mut named = BTreeSet::new();
     for id in kept.saves.union(&kept.pinned) {
         match objects.save(group, *id) {
@@ -120,5 +126,5 @@ fn sweep(objects: Objects<'_>, group: u32, kept: &Kept, unfinished: Id) -> anyho
             None => {}
         }
     })?;
-    objects.delete_all(&folder, &garbage).map(|()| is_all)
+    objects.delete_all(root.id(), &folder, &garbage).map(|()| is_all)
 }

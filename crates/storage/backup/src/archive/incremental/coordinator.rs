@@ -10,11 +10,12 @@ use super::hold::{Filled, Hold};
 use super::saving::Saving;
 use super::schedule::Schedule;
 use super::tuning::{BUSY_SURVEY_EVERY, FLUSH_BURST, FLUSH_EVERY, Tuning};
-use crate::archive::archiver::{AHEAD_MAX, STEP_MAX, SURVEY_EVERY};
+use crate::archive::archiver::{STEP_MAX, SURVEY_EVERY};
 use crate::archive::tail::{Buffer as _, Tail};
 use crate::engine::Engine;
 use crate::format::id::Id;
 use crate::format::log_table::Point;
+use crate::format::periods::{Steps, TOLERANCE};
 use crate::format::root::{Root, Snapshot};
 use crate::format::save_table::{SaveTable, Saves};
 use crate::format::series::Series;
@@ -51,8 +52,8 @@ pub struct Coordinator<C> {
     pub(super) surveyed_after: Lsn,
     /// The end of the last log object, uploaded or not.
     pub(super) sealed: Point,
-    /// The clock at the last step, and the time that archivers have run (rule B12). All periods go by the latter.
-    pub(super) now: Time,
+    /// The node's uptime at the last step, and the time that archivers have run (rule B12). All waits go by the latter.
+    pub(super) uptime: Time,
     pub(super) steady: Time,
     /// When the buffer got its first record, and its last.
     pub(super) buffered: Time,
@@ -61,11 +62,11 @@ pub struct Coordinator<C> {
     pub(super) flushed_until: Time,
     /// Whether a log object has filled up since the last survey.
     pub(super) has_filled: bool,
-    /// The latest survey that the uploaded log covers.
+    /// The uptime at the latest survey that the uploaded log covers.
     pub(super) observed: Time,
-    /// Somebody waits for an index that covers this moment; and since when.
+    /// Somebody waits for an index that covers this uptime; and since when.
     pub(super) requested: Option<(Time, Time)>,
-    /// Snapshots that were requested, and when that was first seen.
+    /// Snapshots that were requested, and the uptime when that was first seen.
     pub(super) snapshot_requests: BTreeMap<String, Time>,
     /// Whether a new base is to be taken, although the log has no gap.
     pub(super) wants_base: bool,
@@ -84,7 +85,7 @@ impl<C: Cluster> Coordinator<C> {
     /// Looks for snapshot requests, and writes an index that covers this moment.
     pub fn request(&mut self) {
         let since = self.requested.map_or(self.steady, |(_, since)| since);
-        self.requested = Some((self.tail.reader.cluster.now(), since));
+        self.requested = Some((self.tail.reader.cluster.uptime(), since));
         self.tail.surveyed = Time(0);
         self.schedule.wants_poll = true;
     }
@@ -158,9 +159,7 @@ impl<C: Cluster> Coordinator<C> {
 
     /// Reads the next log from the nodes, and makes at most one log object. Returns whether more log is waiting.
     pub fn step(&mut self) -> bool {
-        let now = self.tail.reader.cluster.now();
-        self.steady = self.steady.plus(now.since(self.now).min(STEP_MAX));
-        self.now = now;
+        let now = self.read_clock();
         let has_read_all = self.tail.buffer.position() >= Some(self.tail.reader.durable.end);
         let period = if self.has_filled && has_read_all { BUSY_SURVEY_EVERY } else { SURVEY_EVERY };
         let is_surveying = now.is_due(self.tail.surveyed, period);
@@ -171,11 +170,18 @@ impl<C: Cluster> Coordinator<C> {
         }
         let is_busy = self.hold.make_room() && self.read_log(is_surveying);
         // The moments of this step may be later than its beginning.
-        self.now = self.now.max(self.tail.reader.cluster.now().min(now.plus(STEP_MAX)));
-        self.steady = self.steady.plus(self.now.since(now));
+        self.read_clock();
         self.advance();
         self.begin_series();
         is_busy
+    }
+
+    /// Advances the steady clock, and returns the node's own.
+    fn read_clock(&mut self) -> Time {
+        let reading = self.tail.read_clock();
+        let last = std::mem::replace(&mut self.uptime, reading.uptime);
+        self.steady = self.steady.plus(reading.uptime.since(last).min(STEP_MAX));
+        reading.wall
     }
 
     fn read_log(&mut self, is_surveying: bool) -> bool {
@@ -211,12 +217,11 @@ impl<C: Cluster> Coordinator<C> {
 
     /// Makes the buffer the next log object.
     fn seal(&mut self) {
-        self.hold.seal((&mut self.tail, &mut self.sealed), self.root.base.generation, self.steady);
+        self.hold.seal((&mut self.tail, &mut self.sealed), self.root.base.generation);
     }
 
     /// Brings the series up to the log that has been uploaded.
     pub(super) fn advance(&mut self) {
-        let now = self.now;
         while let Some(held) = self.hold.pop_uploaded() {
             let before = self.root.series.last().map_or(held.log.point, |series| series.last);
             self.counters.log_bytes += held.log.point.end.0.saturating_sub(before.end.0);
@@ -231,37 +236,48 @@ impl<C: Cluster> Coordinator<C> {
             self.schedule.has_changes |= saving.enter(series);
             has_base = (series.first.is_none() && saving.has_base()).then_some(series.number);
         }
-        let mut through = Time(0);
         if self.hold.is_empty() {
-            through = self.tail.coverage.through(self.sealed.end, now);
-            self.observed = self.tail.coverage.observed;
+            self.vouch();
         }
-        let earlier = self.root.base.images.iter().map(|image| image.committed);
-        let committed = earlier.chain(self.root.series.iter().map(|series| series.committed)).max();
-        let (earliest, mut is_superseded) = (now.max(committed.unwrap_or_default()), false);
-        for series in self.root.series.iter_mut().rev() {
-            if series.is_open() {
-                series.through = series.through.max(through);
-                if has_base == Some(series.number) {
-                    tracing::info!(volume = %self.root.base.volume, "backup base complete");
-                    (series.first, series.from) = (Some(series.last), earliest);
-                    self.tail.surveyed = Time(0);
-                }
-                series.closed = is_superseded.then_some(self.steady);
-                is_superseded |= series.has_moments();
+        let (earliest, mut is_superseded) = (self.earliest_moment(), false);
+        for series in self.root.series.iter_mut().rev().filter(|series| series.is_open()) {
+            if has_base == Some(series.number) {
+                tracing::info!(volume = %self.root.base.volume, "backup base complete");
+                series.first = Some(series.last);
+                series.from = series.from.max(series.through).max(earliest);
+                self.tail.surveyed = Time(0);
             }
-            // Either the clock was wrong then or it is now. Only a commit vouches for a moment in both cases.
-            if series.through > now.plus(AHEAD_MAX) {
-                let through = series.through.min(Time(series.committed.0.saturating_sub(1)));
-                self.schedule.has_changes |= through < series.through;
-                series.through = through;
-            }
-            series.milestones.retain(|milestone| milestone.time <= earliest.plus(AHEAD_MAX));
-            if series.is_open() && series.from > earliest.plus(AHEAD_MAX) {
+            // It began by a clock that was wrong.
+            if self.hold.is_empty() && series.from > earliest.plus(TOLERANCE) {
                 series.from = earliest;
             }
+            series.closed = is_superseded.then_some(self.steady);
+            is_superseded |= series.has_moments();
         }
         self.take_snapshots();
+    }
+
+    /// Extends the moments to the latest survey that the log covers, and records a step of the clock. No log may be held.
+    fn vouch(&mut self) {
+        let Tail { clock, coverage, .. } = &mut self.tail;
+        self.root.vouch(coverage.through(self.sealed.end, clock.now()));
+        self.observed = coverage.observed.uptime;
+        clock.note_complete(coverage.observed);
+        let now = clock.now();
+        // An earlier archiver went by another clock.
+        let is_ahead = |series: &Series| series.is_open() && series.through > now.plus(TOLERANCE);
+        let set_back = self.root.series.iter().any(is_ahead).then_some(now);
+        if let Some(from) = self.tail.take_step().or(set_back) {
+            self.root.step(from);
+        }
+    }
+
+    /// The first moment that a base which is complete now can restore. A writer's clock may be a little ahead.
+    fn earliest_moment(&self) -> Time {
+        let now = self.tail.clock.upper_bound();
+        let images = self.root.base.images.iter().map(|image| image.committed);
+        let committed = images.chain(self.root.series.iter().map(|series| series.committed));
+        committed.filter(|time| *time <= now.plus(TOLERANCE)).fold(now, Time::max)
     }
 
     /// A new snapshot holds every commit from before its request.
@@ -269,7 +285,7 @@ impl<C: Cluster> Coordinator<C> {
         let is_usable = |series: &&Series| series.is_open() && series.first.is_some();
         let Some(series) = self.root.series.iter().rfind(is_usable) else { return };
         let Series { number, last, committed, .. } = *series;
-        let (time, replay) = (self.now, series.replay());
+        let (time, replay) = (self.tail.clock.upper_bound(), series.replay());
         let snapshot = Snapshot { series: number, point: last, time, committed, replay };
         let due = self.snapshot_requests.extract_if(.., |_, requested| self.observed > *requested);
         self.root.snapshots.extend(due.map(|(name, _)| (name, snapshot)));
@@ -314,6 +330,10 @@ impl<C: Cluster> Coordinator<C> {
             cut: start,
             last: start,
             committed: previous.map_or(Time(0), |series| series.committed),
+            clock: Steps {
+                count: previous.map_or(0, |series| series.clock.count),
+                ..Steps::default()
+            },
             saves: Some(SaveTable { begun, base_groups, replay: start, ..SaveTable::default() }),
             ..Series::default()
         };

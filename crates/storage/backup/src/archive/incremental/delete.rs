@@ -13,7 +13,7 @@ use types::{ClusterId, VolumeId};
 use super::collect::Collect;
 use super::collect_saves::Swept;
 use crate::archive::archiver::claim;
-use crate::bucket::{Bucket, Location, read};
+use crate::bucket::{Bucket, ListedTwice, Location, read};
 use crate::format::FormatError;
 use crate::format::id::{Id, Kind};
 use crate::format::keys::{Folder, VOLUMES};
@@ -45,6 +45,7 @@ impl Users {
     /// # Errors
     /// When the store fails.
     pub fn read(bucket: &dyn Bucket, volume: VolumeId, now: Time) -> anyhow::Result<Users> {
+        let bucket = &ListedTwice(bucket);
         let mut snapshots = bucket.list(&Folder::Snapshots.of(volume))?;
         if !snapshots.is_empty() {
             match Objects::new(bucket, volume).newest_index() {
@@ -105,6 +106,7 @@ pub fn delete_backup(
     now: Time,
     report: &dyn Fn(usize),
 ) -> anyhow::Result<Users> {
+    let (listed_once, bucket) = (bucket, &ListedTwice(bucket));
     let generation = claim(bucket, (volume, owner), now.0 as u32)?;
     let objects = Objects { bucket, volume, generation: Some(generation) };
     let requested = bucket.list(&Folder::Snapshots.of(volume))?;
@@ -123,14 +125,15 @@ pub fn delete_backup(
     objects.put_root(&root)?;
 
     // A restore that pins from now on sees that index, and gives up (rule B14).
-    let snapshots = root.snapshots.keys().chain(root.base.snapshots.keys()).cloned().collect();
+    let snapshots = root.snapshot_names().into_iter().collect();
     let users = Users { snapshots, pinned: last_renewal(bucket, volume, now)? };
+    let objects = Objects { bucket: listed_once, ..objects };
     if users.is_empty() {
         remove_folder(objects, report)?;
         history::forget_unused(bucket, volume)?;
     } else {
         let (root, swept) = (Arc::new(root), Swept::new());
-        let mut collect = Collect { root, unfinished: u64::MAX, swept };
+        let mut collect = Collect { root, unfinished: u64::MAX, swept, has_archiver: false };
         // One round deletes only so much. What is pinned would be left every time.
         while collect.run(objects, now)? && last_renewal(bucket, volume, now)?.is_none() {}
     }

@@ -1,12 +1,12 @@
 //! Which task is due, and what its result changes. Pure.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::collect::Collect;
 use super::coordinator::Coordinator;
 use super::job::Job;
 use super::paging::Paging;
+use super::presence::Lost;
 use super::saving::{Due, Outlook, Saving};
 use super::schedule::Failure;
 use super::space::HeldLogLost;
@@ -16,7 +16,8 @@ use super::tuning::{
     IDLE_EVERY, POLL_DIRECTORY_EVERY, REQUEST_WAITS, RETRY_AFTER, RETRY_AFTER_MAX,
     UNINDEXED_OBJECTS_MAX,
 };
-use crate::format::root::Root;
+use crate::format::id::Id;
+use crate::format::root::{Recent, Root};
 use crate::format::save::GroupFolder;
 use crate::format::series::Series;
 use crate::layers::objects::{Names, Superseded, is_damage};
@@ -26,14 +27,11 @@ use crate::time::Time;
 /// An entry for a save is several times as long as one for a log object.
 const LOG_ENTRIES_PER_SAVE: usize = 4;
 
-fn snapshot_names(root: &Root) -> BTreeSet<String> {
-    root.snapshots.keys().chain(root.base.snapshots.keys()).cloned().collect()
-}
-
 /// Whether a reader would see the same in both, but for the log and for moments at the end.
 fn looks_the_same(one: &Root, other: &Root) -> bool {
     let shape = |series: &Series| {
-        (series.number, series.first.is_some(), series.has_moments(), series.is_open())
+        let state = (series.first.is_some(), series.has_moments(), series.is_open());
+        (series.number, state, series.clock.last)
     };
     let facts = |root: &Root| (root.swept, root.base.limit_bytes, root.base.snapshots.len());
     one.series.iter().map(shape).eq(other.series.iter().map(shape))
@@ -90,7 +88,8 @@ impl<C: Cluster> Coordinator<C> {
             self.schedule.next_task += 1;
             self.schedule.running.insert(number, lane);
             let (volume, generation) = (self.root.base.volume, self.root.base.generation);
-            return Some(Task { lane, number, volume, generation, now: self.now, work });
+            let now = self.tail.clock.reading().wall;
+            return Some(Task { lane, number, volume, generation, now, work });
         }
         None
     }
@@ -122,9 +121,9 @@ impl<C: Cluster> Coordinator<C> {
         self.requested.take_if(|_| is_answered);
         schedule.has_changes = false;
         let elapsed = steady.since(std::mem::replace(&mut self.root.base.steady, steady));
-        self.root.expire(self.now, elapsed, self.tuning.retention);
+        self.root.expire(self.tail.clock.now(), elapsed, self.tuning.retention);
         self.root.number += 1;
-        let names = snapshot_names(&self.root);
+        let names = self.root.snapshot_names();
         let names_objects = |lane: &Lane| matches!(lane, Lane::Save | Lane::Page);
         let running = schedule.running.iter().find(|(_, lane)| names_objects(lane));
         let waiting = self.saving.as_ref().and_then(Saving::oldest_task);
@@ -132,6 +131,7 @@ impl<C: Cluster> Coordinator<C> {
         let oldest = tasks.fold(schedule.next_task, u64::min);
         Some(Work::Publish(Publish {
             root: Arc::new(self.root.clone()),
+            previous: Arc::clone(&schedule.published),
             unfinished: Names::first_of(oldest),
             mark: names.difference(&schedule.marked).cloned().collect(),
             unmark: schedule.marked.difference(&names).cloned().collect(),
@@ -145,7 +145,10 @@ impl<C: Cluster> Coordinator<C> {
             return None;
         }
         (schedule.wants_poll, schedule.polled) = (false, self.steady);
-        Some(Work::Poll(snapshot_names(&self.root)))
+        // A requested one may be taken while the task runs.
+        let mut known = self.root.snapshot_names();
+        known.extend(self.snapshot_requests.keys().cloned());
+        Some(Work::Poll(known))
     }
 
     fn save(&mut self) -> Option<Work> {
@@ -203,7 +206,8 @@ impl<C: Cluster> Coordinator<C> {
             }
             let (root, unfinished) = (Arc::clone(&schedule.published), schedule.unfinished);
             let swept = std::mem::take(&mut schedule.swept);
-            schedule.garbage = Some((Collect { root, unfinished, swept }, self.steady));
+            let collect = Collect { root, unfinished, swept, has_archiver: true };
+            schedule.garbage = Some((collect, self.steady));
             schedule.collected = named;
         }
         let (collect, since) = schedule.garbage.as_ref()?;
@@ -216,7 +220,7 @@ impl<C: Cluster> Coordinator<C> {
     /// Takes a task's result. A task that failed is tried again, with whatever is due by then.
     ///
     /// # Errors
-    /// When a later generation exists, or held log is lost. The generation is then over.
+    /// When a later generation exists, held log is lost, or the location has lost objects. The generation is then over.
     pub fn finish(&mut self, Done { lane, number, subject, outcome }: Done) -> anyhow::Result<()> {
         self.schedule.running.remove(&number);
         if let (Lane::Upload, Some(log)) = (lane, subject) {
@@ -232,7 +236,7 @@ impl<C: Cluster> Coordinator<C> {
             }
             Err(error) => error,
         };
-        if error.is::<Superseded>() || error.is::<HeldLogLost>() {
+        if error.is::<Superseded>() || error.is::<HeldLogLost>() || error.is::<Lost>() {
             return Err(error);
         }
         let (volume, why) = (self.root.base.volume, format!("{error:#}"));
@@ -284,7 +288,10 @@ impl<C: Cluster> Coordinator<C> {
         match outcome {
             Outcome::Uploaded => {}
             Outcome::Published(Publish { root, unfinished, .. }) => {
-                schedule.marked = snapshot_names(&root);
+                schedule.marked = root.snapshot_names();
+                // The location may have been replaced just before this index was written, so its objects are looked for again.
+                let objects = Id { number: schedule.unfinished, ..root.id() };
+                self.root.recent = Some(Recent { log: schedule.published.base.next_log, objects });
                 (schedule.published, schedule.unfinished) = (root, unfinished);
             }
             Outcome::Polled(polled) => self.take_requests(polled),
@@ -309,7 +316,7 @@ impl<C: Cluster> Coordinator<C> {
         self.root.snapshots.retain(|name, _| wanted.contains(name));
         self.root.base.snapshots.retain(|name, _| wanted.contains(name));
         self.snapshot_requests.retain(|name, _| wanted.contains(name));
-        let seen = self.tail.reader.cluster.now();
+        let seen = self.tail.reader.cluster.uptime();
         for name in wanted.into_iter().filter(|name| !self.root.has_snapshot(name)) {
             self.snapshot_requests.entry(name).or_insert_with(|| {
                 self.tail.surveyed = Time(0);

@@ -33,7 +33,7 @@ enum Upload {
 /// A log object on its way.
 pub(super) struct Held {
     pub log: LogRef,
-    /// The latest survey that the log up to its end covers.
+    /// The uptime at the latest survey that the log up to its end covers.
     pub observed: Time,
     /// Each group that has parts in it, and where they end at the latest.
     pub groups: BTreeMap<GroupId, Lsn>,
@@ -65,7 +65,9 @@ pub(super) struct Hold {
 /// Packs an object whose latest commit has this time, and notes in `log` what its name says of its content.
 fn pack(object: BatchLog, committed: Option<Time>, log: &mut LogRef) -> Bytes {
     let committed = committed.map(|time| Engine::trusted(time, object.archived));
-    log.committed = committed.map_or(Time(0), |time| time.max(Time(1)));
+    if !log.is_across_step() {
+        log.committed = committed.map_or(Time(0), |time| time.max(Time(1)));
+    }
     let (content, batches) = (object.encode(), object.batches.len());
     drop(object);
     let is_large = content.len() >= batches * LARGE_BATCH_BYTES;
@@ -92,13 +94,11 @@ impl Hold {
         Filled { is_full: tail.buffer.bytes() >= bytes_max, is_intact }
     }
 
-    /// Makes the tail's buffer the object after `sealed`, and moves that to its end. It is at least `earliest` by now:
-    /// a clock that was set back must not make commits look older than they are.
+    /// Makes the tail's buffer the object after `sealed`, and moves that to its end.
     pub fn seal(
         &mut self,
         (tail, sealed): (&mut Tail<impl Cluster, Batches>, &mut Point),
         generation: u64,
-        earliest: Time,
     ) {
         let Some((last, content)) = tail.buffer.position.zip(tail.buffer.seal()) else { return };
         let Sealed { after, batches, groups, committed } = content;
@@ -110,17 +110,27 @@ impl Hold {
             next_log: sealed.next_log + 1,
         };
         *sealed = point;
-        let now = tail.reader.cluster.now();
-        let (watermark, archived) = (point.watermark, now.max(earliest));
+        tail.read_clock();
+        if let Some(times) = committed {
+            tail.clock.note_commits(times, tail.coverage.observed);
+        }
+        let (watermark, archived) = (point.watermark, tail.clock.now());
         let mut log = LogRef { generation, point, ..LogRef::default() };
+        if let Some(from) = tail.take_step() {
+            (log.through, log.committed) = (LogRef::ACROSS_STEP, from);
+        }
         let object = BatchLog { after, end: last.end, watermark, archived, batches };
-        let content = pack(object, committed, &mut log);
-        tail.coverage.committed = tail.coverage.committed.max(log.committed);
-        log.through = tail.coverage.through(point.end, now);
+        let content = pack(object, committed.map(|times| times.latest), &mut log);
+        if log.is_across_step() {
+            tail.coverage.through(point.end, archived);
+        } else {
+            tail.coverage.committed = tail.coverage.committed.max(log.committed);
+            log.through = tail.coverage.through(point.end, archived).max(Time(0));
+        }
 
         let stash = Arc::new(self.place(content));
         self.bytes += log.stored;
-        let observed = tail.coverage.observed;
+        let observed = tail.coverage.observed.uptime;
         let (upload, as_records) = (Upload::Waiting, None);
         self.queue.push_back(Held { log, observed, groups, stash, upload, as_records });
     }

@@ -28,8 +28,6 @@ pub struct Standby<C> {
     /// Where it last began to read. It does not ask again for log that the nodes have dropped.
     begun: Option<Lsn>,
     flushed: Time,
-    /// The latest that the clock has shown.
-    latest: Time,
 }
 
 impl<C: Cluster> Standby<C> {
@@ -45,7 +43,7 @@ impl<C: Cluster> Standby<C> {
     ) -> anyhow::Result<Self> {
         let (now, tail) = (cluster.now(), Tail::new(Reader::new(cluster)?, Batches::new(engine)));
         let (hold, from, sealed) = (Hold::new(space), Lsn::ZERO, Point::default());
-        Ok(Standby { tail, tuning, hold, from, sealed, begun: None, flushed: now, latest: now })
+        Ok(Standby { tail, tuning, hold, from, sealed, begun: None, flushed: now })
     }
 
     /// As [`Coordinator::set_received_before`].
@@ -73,8 +71,7 @@ impl<C: Cluster> Standby<C> {
 
     /// Drops the log that is `archived`, and reads the next. Returns whether more is waiting.
     pub fn step(&mut self, archived: Option<Lsn>) -> bool {
-        let now = self.tail.reader.cluster.now();
-        self.latest = self.latest.max(now);
+        let now = self.tail.read_clock().wall;
         if now.is_due(self.tail.surveyed, SURVEY_EVERY) {
             self.tail.survey(now);
         }
@@ -95,7 +92,7 @@ impl<C: Cluster> Standby<C> {
     }
 
     fn seal(&mut self) {
-        self.hold.seal((&mut self.tail, &mut self.sealed), 0, self.latest);
+        self.hold.seal((&mut self.tail, &mut self.sealed), 0);
     }
 
     fn release(&mut self, archived: Lsn) {
@@ -147,8 +144,8 @@ impl<C: Cluster> Coordinator<C> {
     /// Ends the generation, and keeps the log that it has not archived.
     pub fn into_standby(self) -> Standby<C> {
         let from = self.archived().unwrap_or_default();
-        let Coordinator { tail, tuning, hold, sealed, now, steady, .. } = self;
-        let latest = now.max(steady);
-        Standby { tail, tuning, hold, from, sealed, begun: None, flushed: now, latest }
+        let Coordinator { tail, tuning, hold, sealed, .. } = self;
+        let flushed = tail.clock.reading().wall;
+        Standby { tail, tuning, hold, from, sealed, begun: None, flushed }
     }
 }

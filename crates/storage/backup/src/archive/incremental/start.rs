@@ -9,12 +9,13 @@ use types::{Lsn, VolumeId};
 use super::batches::Batches;
 use super::coordinator::{Coordinator, Counters};
 use super::hold::Hold;
+use super::presence::{Lost, newest_whole, snapshot_ends};
 use super::schedule::Schedule;
 use super::space::Space;
 use super::tuning::Tuning;
 use crate::archive::archiver::{claim, newest_intact_index};
 use crate::archive::tail::Tail;
-use crate::bucket::{Bucket, ENCRYPTED_MAGIC, names};
+use crate::bucket::{Bucket, ENCRYPTED_MAGIC, ListedTwice, names};
 use crate::engine::Engine;
 use crate::format::chunk::Contents;
 use crate::format::id::{Id, Kind};
@@ -23,7 +24,7 @@ use crate::format::keys::Folder;
 use crate::format::log::LogObject;
 use crate::format::log_table::{LogTable, Point};
 use crate::format::manifest::{ChunkRef, Manifest};
-use crate::format::root::Root;
+use crate::format::root::{Loss, Recent, Root};
 use crate::format::series::{Era, Group, Series, Summary};
 use crate::layers::objects::{Away, Names, Objects, Stored, Superseded, is_damage};
 use crate::source::{Cluster, Reader};
@@ -42,6 +43,8 @@ pub struct Start {
     pub random: u32,
     /// Whether to take a new base in any case.
     pub wants_base: bool,
+    /// Why the last generation ended, if the location had lost objects.
+    pub lost: Option<Lost>,
 }
 
 /// Fails unless the location has the claim of this generation, or a later one (rule B20).
@@ -53,7 +56,7 @@ pub fn check_location(
     volume: VolumeId,
     generation: u64,
 ) -> anyhow::Result<()> {
-    let newest = names(bucket, volume, Folder::Claims)?.pop();
+    let newest = names(&ListedTwice(bucket), volume, Folder::Claims)?.pop();
     ensure!(newest.is_some_and(|claim| claim.generation >= generation), Away(bucket.to_string()));
     Ok(())
 }
@@ -64,11 +67,11 @@ impl<C: Cluster> Coordinator<C> {
     /// # Errors
     /// When the bucket fails or is another cluster's, or the control plane does not answer.
     pub fn start(bucket: &dyn Bucket, cluster: C, start: Start) -> anyhow::Result<Self> {
-        let reader = Reader::new(cluster)?;
+        let (bucket, reader) = (&ListedTwice(bucket), Reader::new(cluster)?);
         let (volume, owner) = (reader.described.volume.id, reader.described.volume.cluster);
         let generation = claim(bucket, (volume, owner), start.random)?;
         let objects = Objects { bucket, volume, generation: Some(generation) };
-        let now = reader.cluster.now();
+        let (now, mut lost) = (reader.cluster.now(), start.lost);
         let mut root = match newest_intact_index(objects)? {
             None => convert(
                 objects,
@@ -76,10 +79,24 @@ impl<C: Cluster> Coordinator<C> {
                 0,
             )?,
             Some(Stored::Images(index)) => convert(objects, index, reader.groups())?,
-            Some(Stored::Layers(mut root)) => objects.add_later_log(&mut root).map(|()| root)?,
+            Some(Stored::Layers(root)) => {
+                let (root, found) = newest_whole(objects, root)?;
+                lost = lost.or(found);
+                root
+            }
         };
         ensure!(root.base.generation < generation, Superseded);
+        match objects.find_steps(&mut root) {
+            // A restore by time names the object.
+            Err(error) if is_damage(&error) => root.knows_steps = true,
+            found => found?,
+        }
         (root.base.generation, root.number) = (generation, 0);
+        root.recent.get_or_insert(Recent {
+            log: root.base.next_log,
+            objects: Id { generation, number: 0 },
+        });
+        lost.iter().for_each(|lost| record_loss(&mut root, lost));
         root.base.log_generations.insert(root.base.next_log, generation);
         describe(&mut root, &reader);
         let uploaded_bytes = objects.put_root(&root)?;
@@ -92,6 +109,7 @@ impl<C: Cluster> Coordinator<C> {
         }
         // A base that an earlier format has begun cannot be finished.
         let wants_base = start.wants_base
+            || lost.is_some()
             || open.is_some_and(|open| open.first.is_none() && open.saves.is_none());
         let (table, mut is_damaged) = (open.and_then(|series| series.saves.as_ref()), false);
         let saves = match table.map(|table| objects.saves_at(table, Lsn::MAX)).transpose() {
@@ -104,8 +122,11 @@ impl<C: Cluster> Coordinator<C> {
             }
             saves => saves?,
         };
+        let mut tail = Tail::new(reader, batches);
+        tail.clock.resume(last.map_or(Time(0), Series::latest));
+        let uptime = tail.clock.reading().uptime;
         let mut coordinator = Coordinator {
-            tail: Tail::new(reader, batches),
+            tail,
             engine: start.engine,
             tuning: start.tuning,
             hold: Hold::new(start.space),
@@ -113,7 +134,7 @@ impl<C: Cluster> Coordinator<C> {
             saving: None,
             surveyed_after: Lsn::ZERO,
             sealed: last.map(|series| series.last).unwrap_or_default(),
-            now,
+            uptime,
             steady,
             buffered: steady,
             written: steady,
@@ -121,18 +142,34 @@ impl<C: Cluster> Coordinator<C> {
             has_filled: false,
             observed: Time(0),
             // The moments since the last index of an idle volume.
-            requested: Some((now, steady)),
+            requested: Some((uptime, steady)),
             snapshot_requests: BTreeMap::new(),
             wants_base: wants_base || is_damaged,
             verification: None,
             counters: Counters { uploaded_bytes, ..Counters::default() },
             root,
         };
-        coordinator.counters.errors += u64::from(is_damaged);
+        coordinator.counters.errors += u64::from(is_damaged || lost.is_some());
         let resumed = coordinator.root.series.last().zip(saves);
         coordinator.saving = resumed.map(|(series, saves)| coordinator.saving_of(series, saves));
         Ok(coordinator)
     }
+}
+
+fn record_loss(root: &mut Root, lost: &Lost) {
+    // An older copy may have an earlier snapshot of the same name, which must not stand in for it.
+    let (left, mut gone) = (snapshot_ends(root), Vec::new());
+    for (name, _) in lost.snapshots.iter().filter(|(name, end)| left.get(*name) != Some(end)) {
+        root.snapshots.remove(name);
+        root.base.snapshots.remove(name);
+        gone.push(name.as_str());
+    }
+    let mut what = format!("{lost}, so a new full copy was begun");
+    if !gone.is_empty() {
+        what += &format!(", and these snapshots are lost: {}", gone.join(", "));
+    }
+    tracing::error!(volume = %root.base.volume, "{what}");
+    root.loss = Some(Loss { steady: root.base.steady, what });
 }
 
 /// Copies the volume's description into the index.

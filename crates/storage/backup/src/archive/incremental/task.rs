@@ -14,6 +14,7 @@ use super::collect::Collect;
 use super::collect_saves::Swept;
 use super::job::{Job, Saved};
 use super::paging::{Paged, Paging};
+use super::presence::check_before_publishing;
 use super::space::Stash;
 use crate::archive::archiver::INDEXES_KEPT;
 use crate::bucket::Bucket;
@@ -50,6 +51,8 @@ pub enum Lane {
 /// An index, and which snapshots to mark as taken, or no longer, once it is written.
 pub(super) struct Publish {
     pub root: Arc<Root>,
+    /// The last index that is known to be written.
+    pub previous: Arc<Root>,
     /// Objects from this number on may belong to tasks whose results it lacks.
     pub unfinished: u64,
     pub mark: Vec<String>,
@@ -66,7 +69,7 @@ pub(super) enum Work {
     /// With whether it is stored as records.
     Upload(LogRef, Arc<Stash>, bool),
     Publish(Publish),
-    /// With the snapshots that the index has.
+    /// With the snapshots that the index has, or that are known to be requested.
     Poll(BTreeSet<String>),
     /// With the bytes that it has uploaded so far.
     Save(Box<(Job, Member)>, Arc<AtomicU64>),
@@ -190,11 +193,12 @@ fn upload(
 
 fn publish(
     objects: Objects<'_>,
-    Publish { root, mark, unmark, .. }: &Publish,
+    Publish { root, previous, mark, unmark, .. }: &Publish,
 ) -> anyhow::Result<u64> {
     objects.check_claim()?;
+    check_before_publishing(objects, previous, root)?;
     let bytes = objects.put_root(root)?;
-    let taken = |name: &String| format!("{}/{name}", Kind::Taken.of(objects.volume));
+    let taken = |name: &String| objects.taken_key(name);
     if !mark.is_empty() || !unmark.is_empty() {
         objects.check_claim()?;
         objects.each(mark.iter().collect(), |name| objects.put(&taken(name), Bytes::new()))?;
@@ -209,13 +213,19 @@ fn publish(
 fn poll(objects: Objects<'_>, known: &BTreeSet<String>) -> anyhow::Result<Polled> {
     let Objects { bucket, volume, .. } = objects;
     objects.check_mounted()?;
-    let mut wanted = BTreeSet::from_iter(bucket.list(&Folder::Snapshots.of(volume))?);
-    wanted.retain(|name| snapshot_name(name).is_ok());
-    if !wanted.is_subset(known) {
-        for name in bucket.list(&Kind::Taken.of(volume))? {
-            if !known.contains(&name) {
-                wanted.remove(&name);
-            }
+    let folder = Folder::Snapshots.of(volume);
+    let mut listed = BTreeSet::from_iter(bucket.list(&folder)?);
+    listed.retain(|name| snapshot_name(name).is_ok());
+    let mut wanted = &listed & known;
+    // A listing may lack an object (rule `one-listing-proves-nothing`).
+    for name in known - &listed {
+        if bucket.get(&format!("{folder}/{name}"))?.is_some() {
+            wanted.insert(name);
+        }
+    }
+    for name in &listed - known {
+        if bucket.get(&objects.taken_key(&name))?.is_none() {
+            wanted.insert(name);
         }
     }
     let verification = Verification::read(bucket, volume).ok().map(Option::unwrap_or_default);

@@ -2,18 +2,23 @@
 //! so a seed always gives the same run.
 
 mod budget;
+mod clocks;
 mod deletion;
 mod format;
+mod losses;
 mod saves;
 mod scenarios;
 mod simulation;
 mod standbys;
 mod store;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::archive::incremental::{Coordinator, Done, Space, Standby, Start, Task, Tuning};
+use backup::archive::incremental::{
+    Coordinator, Done, Lane, Lost, Space, Standby, Start, Task, Tuning,
+};
 use backup::catalog::newest_index;
 use backup::{Index, Plan, Target, Time};
 use types::Lsn;
@@ -39,6 +44,9 @@ pub struct Rig<'a> {
     pub tuning: Tuning,
     pub space: Arc<Space>,
     pub wants_base: bool,
+    lost: Option<Lost>,
+    /// Whether a generation may find that the bucket has lost objects.
+    pub expects_loss: bool,
     archivers: [Option<Generation<'a>>; 2],
     pub standby: Option<Standby<&'a Shared>>,
     /// The last that the first archiver has reported.
@@ -67,6 +75,8 @@ impl<'a> Rig<'a> {
             tuning,
             space: Arc::new(Space::new(dir.path().join("held"), 2000, 1 << 20)),
             wants_base: false,
+            lost: None,
+            expects_loss: false,
             archivers: [None, None],
             standby: None,
             archived: None,
@@ -90,6 +100,19 @@ impl<'a> Rig<'a> {
 
     pub fn coordinator(&mut self) -> &mut Coordinator<&'a Shared> {
         &mut self.archivers[0].as_mut().expect("it runs").coordinator
+    }
+
+    /// Whether a task of this kind has yet to reach the bucket.
+    pub fn is_about_to(&self, lane: Lane) -> bool {
+        self.archivers[0]
+            .iter()
+            .flat_map(|running| &running.tasks)
+            .any(|(_, task)| task.lane == lane)
+    }
+
+    /// Asks for an index, if there is an archiver to hear that.
+    pub fn request(&mut self) {
+        self.archivers[0].iter_mut().for_each(|running| running.coordinator.request());
     }
 
     pub fn crash(&mut self, which: usize) {
@@ -163,8 +186,11 @@ impl<'a> Rig<'a> {
             }),
         };
         if let Err(error) = &outcome {
+            let lost = error.downcast_ref::<Lost>().filter(|_| self.expects_loss).cloned();
             let error = format!("{error:#}");
-            assert!(error.contains("injected") || error.contains("another node"), "{error}");
+            let is_expected = error.contains("injected") || error.contains("another node");
+            assert!(is_expected || lost.is_some(), "{error}");
+            self.lost = lost.or(self.lost.take());
             self.crash(which);
         }
         if !outcome.unwrap_or(false) {
@@ -176,8 +202,10 @@ impl<'a> Rig<'a> {
         let (tuning, space) = (self.tuning, Arc::clone(&self.space));
         let (random, wants_base) =
             (self.below(1 << 32) as u32, std::mem::take(&mut self.wants_base));
-        let start = Start { engine: ENGINE, tuning, space, random, wants_base };
+        let lost = self.lost.clone();
+        let start = Start { engine: ENGINE, tuning, space, random, wants_base, lost };
         let mut coordinator = Coordinator::start(self.shared, self.shared, start)?;
+        self.lost = None;
         if let Some(standby) = self.standby.take() {
             coordinator.take_over(standby);
             self.handovers += u64::from(coordinator.held_bytes() > 0);
@@ -209,6 +237,14 @@ impl<'a> Rig<'a> {
         }
         Ok(is_busy)
     }
+}
+
+/// The seeds of a simulation.
+pub fn seeds(quick: u64, full: u64) -> Range<u64> {
+    let usual = if crate::is_full() { full } else { quick };
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
+    let first = number("SIXFOLD_TEST_SEED").unwrap_or(0);
+    first..first + number("SIXFOLD_BACKUP_SEEDS").unwrap_or(usual)
 }
 
 /// Looks at the bucket while the world stands still.

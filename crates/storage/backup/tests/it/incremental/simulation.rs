@@ -11,7 +11,7 @@ use backup::restore::drill::check_objects;
 use backup::{Index, Target, Time};
 use types::Lsn;
 
-use super::{Rig, look, restore_both_ways, restore_lazily};
+use super::{Rig, look, restore_both_ways, restore_lazily, seeds};
 use crate::seeding::Restored;
 use crate::simulation::{assert_has_commits_before, quiet};
 use crate::world::{Shared, VOLUME, World};
@@ -199,11 +199,8 @@ fn run(seed: u64, checker: &mut Checker) -> Vec<String> {
 
 #[test]
 fn every_advertised_point_restores_both_ways_whatever_fails() {
-    let usual = if crate::is_full() { 10 } else { 1 };
-    let seeds =
-        std::env::var("SIXFOLD_BACKUP_SEEDS").map_or(usual, |n| n.parse().expect("a number"));
     let mut checker = Checker::default();
-    for seed in 0..seeds {
+    for seed in seeds(1, 10) {
         println!("seed {seed}");
         let keys = run(seed, &mut checker);
         if seed == 0 && crate::is_full() {

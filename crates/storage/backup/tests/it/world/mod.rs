@@ -1,7 +1,7 @@
 //! A model of a volume and its bucket. Members lag, miss epochs, keep truncated parts and forget old log; the world
 //! moves on between any two requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -92,6 +92,7 @@ impl types::Engine for Redo {
 pub struct Written {
     pub record: Record,
     pub watermark: u64,
+    /// By the true time, whatever the record says.
     pub committed: Option<Time>,
     pub acknowledged: Option<Time>,
 }
@@ -159,6 +160,14 @@ pub struct World {
     pub retention: Duration,
     /// Microseconds that the archiver's clock is ahead.
     pub skew: i64,
+    /// The same of the writer's.
+    pub writer_skew: i64,
+    /// Whether a listing may lack names. The next one of the same folder is complete.
+    pub lists_too_few: bool,
+    short_listings: BTreeSet<String>,
+    pub names_left_out: u64,
+    /// The keys of all objects, in the order in which they were written.
+    pub written_keys: Vec<String>,
     /// Whether members are told the durable point.
     pub announcing: bool,
     pub bucket_is_down: bool,
@@ -239,6 +248,10 @@ impl World {
         }
     }
 
+    fn writers_clock(&self) -> [u8; 8] {
+        (self.now.0 + self.writer_skew).to_le_bytes()
+    }
+
     fn write(&mut self) {
         let last = self.log.last().map_or(Span::ZERO, |written| written.record.span);
         let start = last.end.max(Lsn(1 << 20)).plus(8 * (self.below(4) / 3));
@@ -246,7 +259,7 @@ impl World {
         self.watermark += 1;
         let committed = (self.below(3) == 0).then_some(self.now);
         let kind: &[u8] = if committed.is_some() { b"C" } else { b"W" };
-        let body = Bytes::from([kind, &self.now.0.to_le_bytes()].concat());
+        let body = Bytes::from([kind, &self.writers_clock()].concat());
         let count = self.groups.len() as u64;
         let mut groups = vec![self.below(count), self.below(count)];
         groups.sort_unstable();
@@ -283,7 +296,7 @@ impl World {
         let bytes: usize = pages.iter().map(|(_, page)| page.len()).sum();
         let (span, prev) = (Span { start, end: start.plus(8 + bytes as u64) }, last.start);
         let changes: Vec<_> = pages.into_iter().map(|(key, page)| Change::Put(key, page)).collect();
-        let body = Bytes::from([&b"C"[..], &self.now.0.to_le_bytes()].concat());
+        let body = Bytes::from([&b"C"[..], &self.writers_clock()].concat());
         let meta = PartMeta { span, prev, shared: Default::default() };
         self.watermark += 1;
         let part = Part { meta, changes: changes.clone(), body: body.clone() };

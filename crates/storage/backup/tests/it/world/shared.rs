@@ -133,6 +133,10 @@ impl Cluster for &Shared {
         let world = self.lock();
         Time(world.now.0 + world.skew)
     }
+
+    fn uptime(&self) -> Time {
+        self.lock().now
+    }
 }
 
 impl fmt::Display for Shared {
@@ -145,6 +149,7 @@ impl Bucket for Shared {
     fn put(&self, key: &str, object: Bytes) -> anyhow::Result<()> {
         self.change(|world| {
             let before = world.objects.insert(key.to_owned(), object.clone());
+            world.written_keys.push(key.to_owned());
             let is_new = before.is_none_or(|before| before == object);
             let may_change =
                 ["/pins/", "/leases/", "/verification"].iter().any(|part| key.contains(part));
@@ -163,6 +168,12 @@ impl Bucket for Shared {
             let below = below.map_while(|(key, _)| key.strip_prefix(&prefix)?.split('/').next());
             let mut names: Vec<String> = below.map(str::to_owned).collect();
             names.dedup();
+            if world.lists_too_few && !world.short_listings.remove(folder) && world.fails(4) {
+                world.short_listings.insert(folder.to_owned());
+                let count = names.len();
+                names.retain(|_| world.below(3) == 0);
+                world.names_left_out += (count - names.len()) as u64;
+            }
             names
         })
     }
