@@ -19,15 +19,18 @@ mod format {
     pub mod log;
     pub mod log_table;
     pub mod manifest;
+    pub mod periods;
     pub mod root;
     pub mod save;
     pub mod save_table;
     pub mod series;
+    pub mod steps;
 }
 
 #[path = "../../crates/cluster/registry/src/text.rs"]
 pub mod text;
 #[path = "../../crates/storage/backup/src/time.rs"]
+#[expect(dead_code, reason = "only the archiver reads the uptime")]
 pub mod time;
 
 /// An index only carries it.
