@@ -102,14 +102,14 @@ pub fn check_not_deployed(control: &Client, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses a green that has got the name, until the second step of its switchover has removed its subscriptions. A copy would
+/// Refuses a green that has got the name, until its switchover has removed its subscriptions. A copy would
 /// keep them. That switchover is recorded in old blue.
 fn check_detached(control: &Client, name: &str) -> anyhow::Result<()> {
     for record in Record::all(control)? {
         if let Operation::SwitchToGreen(request) = record.operation()
             && record.name != name
             && !record.has_outlived_cluster
-            && record.stored.value.advance.steps_done < 2
+            && !super::blue_green::has_detached(record.stored.value.advance.steps_done)
             && deployments::get(control, request.deployment)?
                 .is_some_and(|deployment| deployment.value.cluster == name)
         {

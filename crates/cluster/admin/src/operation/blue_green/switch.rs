@@ -25,6 +25,12 @@ use crate::volumes;
 
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 const TIMEOUT_SECONDS_MAX: u64 = 3600;
+const DETACH_STEP: &str = "remove green's subscriptions";
+
+/// Whether a switchover that has done so many steps has removed green's subscriptions.
+pub fn has_detached(steps_done: usize) -> bool {
+    SwitchToGreen::STEPS.iter().take(steps_done).any(|step| step.name == DETACH_STEP)
+}
 
 /// What the two clusters' records have against a switchover, each with its remedy.
 pub(super) fn obstacles(
@@ -87,7 +93,7 @@ impl Kind for SwitchToGreen {
             run: |request, job, waits| waits.ride_out(switch(request, job)),
             retry: Retry::Never,
         },
-        Step { name: "remove green's subscriptions", run: detach, retry: Retry::Always },
+        Step { name: DETACH_STEP, run: detach, retry: Retry::Always },
         // Nothing else would remove them, and they keep old blue's WAL.
         Step { name: "remove blue's slots", run: release, retry: Retry::Always },
         Step {
