@@ -42,6 +42,20 @@ const PLANTS: &[Plant] = &[
         search: "sweep --operation switch-to-green --disturbance pause",
     },
     Plant {
+        name: "green takes commits before it has the name",
+        file: "crates/cluster/control/src/http/api.rs",
+        right: "service.awaits_name(volume)",
+        wrong: "false",
+        search: "sweep --operation switch-back --disturbance pause",
+    },
+    Plant {
+        name: "a writer that has missed its region's failover reopens its volume",
+        file: "crates/cluster/control/src/service/global/mod.rs",
+        right: "is_kept && name != served_name",
+        wrong: "false",
+        search: "sweep --operation fail-over-region --disturbance cut-off-hosts",
+    },
+    Plant {
         name: "old blue is read-only only by default",
         file: "crates/cluster/control/src/http/api.rs",
         right: "service.is_replaced(volume)",

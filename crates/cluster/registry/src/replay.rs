@@ -249,6 +249,9 @@ pub struct InstanceMessage {
     /// It has acted on [`InstanceReply::is_replaced`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refuses_commits: bool,
+    /// The name of the volume that the instance was started for. Absent up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_name: Option<String>,
 }
 
 /// A volume's bytes on one node.
@@ -288,6 +291,9 @@ pub struct InstanceReply {
     /// Another volume has taken this one's place, so its writer must refuse clients' commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
+    /// The volume is a green cluster's, so what its clients commit is lost unless a switchover gives it the name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_name: bool,
     /// A command to retire is for a switchover within the region, whose next writer has the same replication slots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_slots: bool,
@@ -327,7 +333,8 @@ mod tests {
         assert_eq!(from_value::<InstanceMessage>(to_value(&heartbeat)?)?.replay, None);
         let replay =
             Some(ReplayReport { difference: None, hold: Some(Hold::default()), obstacle: None });
-        let report = InstanceMessage { heartbeat, replay, refuses_commits: false };
+        let report =
+            InstanceMessage { heartbeat, replay, refuses_commits: false, volume_name: None };
         assert_eq!(from_value::<InstanceMessage>(to_value(&report)?)?, report);
         assert_eq!(from_value::<InstanceHeartbeat>(to_value(&report)?)?, report.heartbeat);
 

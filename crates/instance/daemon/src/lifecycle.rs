@@ -1,5 +1,6 @@
 //! A daemon's life, for any engine: find the volume, then take one role after another as the control plane decides.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail};
@@ -10,6 +11,7 @@ use types::VolumeId;
 use volume::{LogError, patiently};
 
 use crate::process::signals::asked_to_stop;
+use crate::process::state::state;
 use crate::roles::role::{self, Candidate, End, Role};
 use crate::roles::{green, region, rewind};
 use crate::writer::maintenance::Fenced;
@@ -43,10 +45,12 @@ pub trait Edition {
 /// # Errors
 /// Why it cannot go on.
 pub fn run(edition: &mut impl Edition, mut begun: Instant) -> anyhow::Result<()> {
-    rewind::check_in_use(&edition.host().config().volume)?;
+    let name = state().volume_name.get_or_init(|| edition.host().config().volume.clone());
+    rewind::check_in_use(name)?;
     check_not_deleted(&*edition)?;
     loop {
         let volume = edition.find_volume()?;
+        state().has_lost_name.store(false, SeqCst);
         match serve(&*edition, &volume, begun) {
             Err(error) if rewind::is_cause(&error, edition.host().control(), volume.id) => {
                 tracing::warn!("the volume was rewound; discarding the cache");
@@ -71,7 +75,7 @@ fn serve(edition: &impl Edition, volume: &VolumeInfo, mut begun: Instant) -> any
                 begin(host, &role::read(host, volume.id)?)?
             }
             Ok(End::Free { state, epoch }) => role::next(host, volume.id, state, epoch)?,
-            Err(error) if is_succeeded(&error) => {
+            Err(error) if is_succeeded(&error) && !is_fenced_by_name(&error) => {
                 tracing::warn!(error = format!("{error:#}"), "this writer has been replaced");
                 begin(host, &role::read(host, volume.id)?)?
             }
@@ -79,6 +83,12 @@ fn serve(edition: &impl Edition, volume: &VolumeInfo, mut begun: Instant) -> any
         };
         begun = runtime::now();
     }
+}
+
+/// Whether the error is the control plane's refusal of a volume that has lost its name.
+fn is_fenced_by_name(error: &anyhow::Error) -> bool {
+    let code = error.downcast_ref().and_then(registry::Error::code);
+    code == Some(ProblemCode::Fenced) && rewind::has_lost_name()
 }
 
 fn begin(host: &impl Candidate, volume: &VolumeInfo) -> anyhow::Result<Role> {

@@ -135,6 +135,8 @@ struct ReplayLine {
     commits_until: AtomicU64,
     /// Not zero while clients' commits are to fail, because another volume has replaced this one.
     refuses_commits: AtomicU32,
+    /// Not zero while the volume is a green cluster's.
+    awaits_name: AtomicU32,
 }
 
 /// Written by PostgreSQL's processes.
@@ -379,6 +381,19 @@ impl Board {
     #[must_use]
     pub fn refuses_commits(&self) -> bool {
         self.replay.refuses_commits.load(SeqCst) != 0
+    }
+
+    /// Says whether the volume is a green cluster's.
+    #[doc(hidden)]
+    pub fn set_awaits_name(&self, awaits: bool) {
+        self.replay.awaits_name.store(awaits.into(), SeqCst);
+    }
+
+    /// Whether the volume is a green cluster's, as far as the daemon has heard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_name(&self) -> bool {
+        self.replay.awaits_name.load(SeqCst) != 0
     }
 
     /// Whether transactions may commit now.

@@ -74,12 +74,7 @@ pub fn start_direct() {
             let server = world.servers.get(&address);
             // Another cluster may get the address later.
             let is_its = |server: &&Server| server.takes_new_clients() && server.volume == volume;
-            // A green takes commits a moment before it has the name, and nothing saves those if the attempt then fails.
-            let is_exposed =
-                world.volumes.get(&volume).is_some_and(|known| known.data.is_taking_over);
-            if let Some(process) =
-                server.filter(is_its).filter(|_| !is_exposed).map(|server| server.process)
-            {
+            if let Some(process) = server.filter(is_its).map(|server| server.process) {
                 world.commit(process, true).ok();
             }
         }

@@ -34,6 +34,8 @@ pub struct Server {
     /// Its shutdown never ends.
     pub ignores_stop: bool,
     pub refuses_commits: bool,
+    /// Its daemon has said that the volume is a green cluster's. A real server holds commits then, and this one fails them.
+    pub awaits_name: bool,
     /// The attempt at a switchover that its commits wait for.
     pub frozen_for: Option<u64>,
     pub claims: Arc<ClaimedSessions>,
@@ -100,8 +102,9 @@ impl World {
         let server = self.server(process)?;
         let (volume, refuses, has_parameter) =
             (server.volume, server.refuses_commits, server.parameters.contains_key(READ_ONLY));
+        let awaits_name = server.awaits_name;
         let data = self.writable(process)?;
-        if refuses || data.is_read_only || has_parameter && !overrides_default {
+        if refuses || awaits_name || data.is_read_only || has_parameter && !overrides_default {
             return Err(Failure::Refused);
         }
         data.sequence += 1;

@@ -158,6 +158,22 @@ fn separate_regions() {
     world().partitions.retain(|cut| !cuts.contains(cut));
 }
 
+/// Cuts the first region's database hosts off from its control plane, for longer than that waits for a silent instance.
+pub fn cut_off_hosts() {
+    let of_host = |(host, _): &(&str, _)| {
+        CONTROL_HOSTS.map(|control| ((*host).to_owned(), control.to_owned()))
+    };
+    let cuts: Vec<_> = DATABASE_HOSTS.iter().flat_map(of_host).collect();
+    world().partitions.extend(cuts.clone());
+    start(move || {
+        disturb(|| {
+            sleep_ms(30_000..31_000);
+            trace::event("reconnects the database hosts");
+            world().partitions.retain(|cut| !cuts.contains(cut));
+        });
+    });
+}
+
 /// Pauses the replicas' daemons for less time than a switchover waits for its target.
 pub fn delay_replicas() {
     let world = world();

@@ -45,7 +45,7 @@ fn replicate(green: Process) -> bool {
 }
 
 fn follow(data: &mut Data) {
-    (data.is_read_only, data.is_taking_over, data.slot) = (true, false, None);
+    (data.is_read_only, data.slot) = (true, None);
     data.subscription.iter_mut().for_each(|subscription| subscription.is_enabled = true);
 }
 
@@ -194,9 +194,7 @@ impl PreparedSwitchover for Attempt {
             data.sequence = sequence;
             data.subscription.iter_mut().for_each(|subscription| subscription.is_enabled = false);
         })?;
-        self.green.change("let green take writes", |data| {
-            (data.is_read_only, data.is_taking_over) = (false, true)
-        })?;
+        self.green.change("let green take writes", |data| data.is_read_only = false)?;
         let rows = self.green.read(|data| data.rows.len())?;
         Ok((self.remains == Remains::WayBack).then_some(Lsn(rows as u64)))
     }

@@ -78,6 +78,7 @@ impl Daemon {
             is_deaf: false,
             ignores_stop: false,
             refuses_commits: false,
+            awaits_name: false,
             frozen_for: None,
             claims: Arc::clone(&self.claims),
             runners: BTreeMap::new(),
@@ -225,6 +226,7 @@ impl Writer for WriterState {
             && let Ok(server) = world().server(process)
         {
             server.refuses_commits = daemon::green::is_replaced();
+            server.awaits_name = daemon::green::awaits_name();
         }
     }
 
@@ -326,6 +328,7 @@ impl WriterThreads {
             server.change(|server| {
                 server.epoch = Some(state.volume.epoch().0);
                 server.refuses_commits = daemon::green::is_replaced();
+                server.awaits_name = daemon::green::awaits_name();
                 server.serving_since.get_or_insert_with(simulation::time);
             });
             let mut writer = SupervisedWriter { state, server };

@@ -89,8 +89,11 @@ impl Command {
         Command::promote(to, || global::switch_over(&database(), to.name(), &Traced))
     }
 
+    /// The first failover goes to the secondary, if that can be found. Later ones may also name the primary.
     pub fn fail_over_region() -> anyhow::Result<()> {
-        let to = choose(&Region::ALL).context("there is no region")?;
+        let is_first = !world().may_diverge;
+        let to = is_first.then(secondary).and_then(Result::ok).or_else(|| choose(&Region::ALL));
+        let to = to.context("there is no region")?;
         world().may_diverge = true;
         Command::promote(to, || global::fail_over(&database(), to.name(), |_| Ok(()), &Traced))
     }

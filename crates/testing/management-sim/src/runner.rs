@@ -14,7 +14,7 @@ use crate::request_kinds::Request;
 use crate::scenario::Disturbance;
 
 /// The requests that are recorded operations, and some that the control plane carries out by itself.
-const OPERATIONS: [Request; 19] = [
+const OPERATIONS: [Request; 21] = [
     Request::SetParameter,
     Request::SwitchOver,
     Request::DeleteSideKeepingVolume,
@@ -34,6 +34,8 @@ const OPERATIONS: [Request; 19] = [
     Request::DeleteSide,
     Request::DeleteSideWithBackup,
     Request::JoinRegion,
+    Request::SwitchRegion,
+    Request::FailOverRegion,
 ];
 /// One seed in so many has two regions.
 const REGIONS_EVERY: u64 = 5;

@@ -56,6 +56,8 @@ pub enum Disturbance {
     KillControl,
     /// All agents are paused for half a minute.
     PauseAgents,
+    /// The database hosts cannot reach the control plane for half a minute.
+    CutOffHosts,
     /// The replicas' daemons miss some heartbeats. A switchover has to succeed nevertheless.
     LateReplicas,
     /// The writers take no new clients.
@@ -225,6 +227,7 @@ fn disturb_operation(
         Request::AllowWrites | Request::DeleteOldBlue => {
             &[Request::CreateGreen, Request::SwitchToGreen]
         }
+        Request::SwitchRegion | Request::FailOverRegion => &[Request::JoinRegion],
         Request::Undo => &[Request::Rewind],
         Request::RenameSide
         | Request::DeleteSideWithBackup
@@ -278,6 +281,7 @@ fn disturb(operation: Request, command: Process, disturbance: Disturbance) -> Ve
             let agents = DATABASE_HOSTS.map(|(host, _)| world().services[&format!("agent-{host}")]);
             faults::start(move || faults::pause(&agents, || sleep_ms(30_000..31_000)));
         }
+        Disturbance::CutOffHosts => faults::cut_off_hosts(),
         Disturbance::LateReplicas => faults::delay_replicas(),
         Disturbance::DeafWriter => faults::deafen_writers(),
         Disturbance::Overlap => {

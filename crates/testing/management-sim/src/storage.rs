@@ -33,8 +33,6 @@ pub struct Data {
     pub sequence: u64,
     /// Whether `ALTER SYSTEM` has made the server refuse its clients' commits, as green's does.
     pub is_read_only: bool,
-    /// Whether an attempt at a switchover has ended that. If it has failed, this lasts until green follows again.
-    pub is_taking_over: bool,
     /// The deployment that has a replication slot here, by the part of its id that its way back shares.
     pub slot: Option<u32>,
     pub subscription: Option<Subscription>,

@@ -1,8 +1,18 @@
 //! What logical replication alone would lose or let through in a blue/green deployment.
 
+use anyhow::ensure;
 use serde_json::json;
+use tests::cluster::systemd::eventually;
 
 use super::*;
+
+fn wait_for(endpoint: Endpoint, query: &str, expected: &str) -> Result<()> {
+    eventually(|| {
+        let found = endpoint.sql(query)?;
+        ensure!(found == expected, "{query} gives {found}");
+        Ok(())
+    })
+}
 
 #[test]
 fn green_takes_only_changes_that_are_asked_for_and_those_to_rows_are_undone() -> Result<()> {
@@ -20,6 +30,15 @@ fn green_takes_only_changes_that_are_asked_for_and_those_to_rows_are_undone() ->
     ] {
         assert!(green.sql(statements).is_err(), "{statements}");
     }
+    // A switchover turns the setting off before it moves the name, and may die in between.
+    let set_green = |value: &str| {
+        green.sql(&format!("alter system set sixfold.green = {value}"))?;
+        green.sql("select pg_reload_conf()")?;
+        wait_for(green, "show sixfold.green", value)
+    };
+    set_green("off")?;
+    assert!(green.sql("begin read write; delete from account; commit").is_err());
+    set_green("on")?;
     assert_eq!(green.sql("select count(*) from account")?, "2");
 
     green.sql(
@@ -73,18 +92,7 @@ fn every_right_that_is_taken_away_on_blue_is_named() -> Result<()> {
 
 /// It needs PostgreSQL 17, which has login triggers.
 mod full {
-    use anyhow::ensure;
-    use tests::cluster::systemd::eventually;
-
     use super::*;
-
-    fn wait_for(endpoint: Endpoint, query: &str, expected: &str) -> Result<()> {
-        eventually(|| {
-            let found = endpoint.sql(query)?;
-            ensure!(found == expected, "{query} gives {found}");
-            Ok(())
-        })
-    }
 
     #[test]
     fn awkward_tables_and_transaction_ids_come_from_17_to_18() -> Result<()> {

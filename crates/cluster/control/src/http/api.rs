@@ -279,12 +279,13 @@ async fn switch(
 /// An answer without an order waits for one, or for another writer, as long as the instance wants it to.
 async fn heartbeat(State(service): Shared, body: Body<InstanceMessage>) -> Response {
     let Ok(JsonBody(report)) = body else { return with_body(service, body, |_, _| Ok(())).await };
-    let InstanceMessage { heartbeat: beat, replay, refuses_commits } = report;
+    let InstanceMessage { heartbeat: beat, replay, refuses_commits, volume_name } = report;
     let wants_space = replay.is_some();
     let mut stirred = service.stirred();
     let until = runtime::now() + Duration::from_millis(beat.wait_ms.min(ANSWER_WAITS_MAX_MS));
     let (volume, name) = (beat.volume, beat.name.clone());
     let mut answer = blocking(&service, move |service| {
+        service.check_not_left_behind(volume, volume_name.as_deref())?;
         service.note_refusal(&beat, refuses_commits);
         service.heartbeat_with(beat, replay)
     })
@@ -304,6 +305,7 @@ async fn heartbeat(State(service): Shared, body: Body<InstanceMessage>) -> Respo
             region: service.region_role(volume),
             space: wants_space.then(|| service.volume_space(volume)),
             is_replaced: service.is_replaced(volume),
+            awaits_name: service.awaits_name(volume),
             keeps_slots: service.is_switching_locally(volume),
         })
     };

@@ -20,6 +20,14 @@ impl Inner {
 }
 
 impl Service {
+    /// Whether the volume is a green cluster's.
+    pub(crate) fn awaits_name(&self, id: VolumeId) -> bool {
+        let inner = self.lock();
+        let volume = inner.state.volumes.get(&id);
+        let cluster = volume.and_then(|volume| inner.clusters.of_volume(&volume.name));
+        cluster.is_some_and(|cluster| cluster.options.green_of.is_some())
+    }
+
     pub(crate) fn switchover_state(&self, id: VolumeId) -> Result<SwitchoverState, Problem> {
         self.lock().switchover_state(id)
     }

@@ -1,7 +1,7 @@
 //! What all threads of a daemon share, whichever role it has at the time. It is the daemon's only process-wide variable.
 
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use registry::RegionRole;
@@ -15,10 +15,16 @@ pub(crate) struct DaemonState {
     pub asked_to_stop: Arc<AtomicBool>,
     /// Set by SIGHUP.
     pub asked_to_reload: Arc<AtomicBool>,
+    /// The name of the volume that the daemon was started for.
+    pub volume_name: OnceLock<String>,
+    /// Whether the control plane has refused a heartbeat because another volume has that name now.
+    pub has_lost_name: AtomicBool,
     /// Whether the volume was green when this daemon found it.
     pub is_green: AtomicBool,
     /// Whether the last answer to a heartbeat has said that another volume has replaced this one.
     pub is_replaced: AtomicBool,
+    /// Whether that answer has said that the volume is a green cluster's.
+    pub awaits_name: AtomicBool,
     /// Whether that answer has said that the next writer will have this one's replication slots.
     pub keeps_slots: AtomicBool,
     /// How many times in a row a replica's server has failed to start.

@@ -308,7 +308,8 @@ impl<P: Position + 'static> ReplicaHeartbeat<P> {
             }
             Err(error) if error.code() == Some(ProblemCode::Fenced) => {
                 *lock(&self.refused) = Some(error.to_string());
-                lock(&self.answer).writer = None;
+                let mut answer = lock(&self.answer);
+                (answer.writer, answer.order) = (None, None);
                 return self.set_aside.store(true, Ordering::SeqCst);
             }
             Err(error) => return tracing::debug!(%error, "no heartbeat"),

@@ -15,6 +15,7 @@ use volume::patiently;
 
 use crate::process::signals::asked_to_stop;
 use crate::process::state::state;
+use crate::roles::rewind;
 
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
@@ -30,7 +31,7 @@ pub(crate) fn look_up(control: &Client) -> anyhow::Result<Option<WithEngine<Volu
     let id: VolumeId = given.parse().with_context(|| format!("invalid {VOLUME_VARIABLE}"))?;
     let name = patiently("look for the volume", &asked_to_stop, || control.volume_use(id))?.name;
     state().is_green.store(NameSuffix::split(&name).1 == Some(NameSuffix::Green), SeqCst);
-    if is_set_aside(&name) {
+    if is_set_aside(&name) || rewind::has_lost_name() {
         return Ok(None);
     }
     patiently("read the volume", &asked_to_stop, || control.volume_with_engine(id)).map(Some)
@@ -41,6 +42,13 @@ pub(crate) fn look_up(control: &Client) -> anyhow::Result<Option<WithEngine<Volu
 #[must_use]
 pub fn is_replaced() -> bool {
     state().is_replaced.load(SeqCst)
+}
+
+/// Whether the volume is still a green cluster's, as far as the daemon has heard. A switchover makes green writable just
+/// before it moves the name, and may fail in between. So the server holds its clients' commits until this turns false.
+#[must_use]
+pub fn awaits_name() -> bool {
+    state().awaits_name.load(SeqCst)
 }
 
 /// Waits for the end of an attempt at a switchover, during which blue's writer holds all commits (`compute` D402). Returns

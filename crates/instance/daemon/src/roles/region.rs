@@ -16,6 +16,7 @@ use registry::{
 use tls::Identity;
 
 use crate::process::state::{RegionState, state};
+use crate::roles::rewind;
 
 impl RegionState {
     fn record(&mut self, role: Option<RegionRole>, sent: Instant) {
@@ -58,9 +59,12 @@ pub(crate) fn report(
     replay: Option<ReplayReport>,
 ) -> Result<(HeartbeatAnswer, Option<VolumeSpace>), registry::Error> {
     let (sent, refuses_commits) = (runtime::now(), state().is_replaced.load(SeqCst));
-    let reply = control.report_instance(&InstanceMessage { heartbeat, replay, refuses_commits })?;
+    let volume_name = state().volume_name.get().cloned();
+    let message = InstanceMessage { heartbeat, replay, refuses_commits, volume_name };
+    let reply = control.report_instance(&message).inspect_err(rewind::note_refusal)?;
     known().record(reply.region, sent);
     state().is_replaced.store(reply.is_replaced, SeqCst);
+    state().awaits_name.store(reply.awaits_name, SeqCst);
     state().keeps_slots.store(reply.keeps_slots, SeqCst);
     Ok((reply.answer, reply.space))
 }

@@ -11,7 +11,7 @@ use registry::{AddGroup, Client, GroupInfo, HeartbeatAnswer, InstanceHeartbeat};
 use types::{GroupId, Lsn, NodeId, REPLICA_BEHIND_BYTES_MAX};
 use volume::{VolumeLog, VolumeState};
 
-use crate::roles::region;
+use crate::roles::{green, region};
 use crate::writer::watchdog::Watchdog;
 
 const BEAT_EVERY: Duration = Duration::from_millis(250);
@@ -112,7 +112,9 @@ pub fn run(writer: &impl Writer) {
             writer.fence(Fenced::Broken(format!("cannot start a thread: {error}")));
         }
         let watchdog = Watchdog::start(control);
-        every(stop, BEAT_EVERY, || {
+        // Green's clients wait at a switchover until a heartbeat's answer says that it has the name.
+        let pause = || if green::awaits_name() { Duration::ZERO } else { BEAT_EVERY };
+        repeat(stop, pause, || {
             if !watchdog.has_killed() {
                 watched_heartbeat(writer, Some(&watchdog));
             }
@@ -121,12 +123,17 @@ pub fn run(writer: &impl Writer) {
 }
 
 /// Repeats `work` until `stop` is set, which is noticed soon.
-pub fn every(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
+pub fn every(stop: &AtomicBool, pause: Duration, work: impl FnMut()) {
+    repeat(stop, || pause, work);
+}
+
+/// [`every`] with a pause that may change. It is never shorter than [`LOOK_EVERY`].
+fn repeat(stop: &AtomicBool, pause: impl Fn() -> Duration, mut work: impl FnMut()) {
     let mut due = runtime::now();
     while !stop.load(Ordering::Relaxed) {
         if runtime::now() >= due {
             work();
-            due = runtime::now() + pause;
+            due = runtime::now() + pause();
         }
         runtime::sleep(LOOK_EVERY);
     }

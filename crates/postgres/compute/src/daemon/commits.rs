@@ -40,6 +40,7 @@ impl Writer {
         let left =
             if self.is_frozen { Some(Duration::ZERO) } else { daemon::region::commit_time_left() };
         self.board.set_refuses_commits(daemon::green::is_replaced());
+        self.board.set_awaits_name(daemon::green::awaits_name());
         self.board.let_commit(left);
         if was_held && self.board.may_commit() {
             tracing::info!("commits continue");

@@ -4,7 +4,7 @@
 //! PostgreSQL skips an update or a deletion whose row it does not find, and before version 18 says so only at the level
 //! `DEBUG1`. It also has no way to stop a subscription at a position, which a comparison with the source needs.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -34,6 +34,9 @@ const OWNER_IS_EXEMPT: c_int = 4;
 /// Parts of the messages about a row that was not found, before and from PostgreSQL 18. Neither is translated.
 const SKIPS: [&[u8]; 3] = [b"did not find row to be", b"=update_missing", b"=delete_missing"];
 const TABLE_BYTES: usize = 128;
+const POLL_MILLISECONDS: c_long = 2;
+/// How long a client's commit waits to hear that green has the name, before it is refused.
+const NAME_WAIT_MILLISECONDS: c_long = 10_000;
 
 /// The start of `ErrorData`.
 #[repr(C)]
@@ -244,16 +247,37 @@ fn stopper(shared: &Shared) -> Option<libc::pid_t> {
     Some(shared.stopper.load(SeqCst)).filter(|pid| *pid > 0 && unsafe { libc::kill(*pid, 0) } == 0)
 }
 
+/// Whether the daemon has yet to hear that a switchover has given this volume the name.
+fn awaits_name() -> bool {
+    process::board().is_ok_and(|board| board.awaits_name())
+}
+
 /// The shared memory, if this process serves a client of green.
 fn as_greens_client() -> Option<&'static Shared> {
     let shared = HOOKED.get()?.shared;
-    (shared.is_green.load(SeqCst) && process::IS_CLIENT.load(Relaxed)).then_some(shared)
+    let is_green = shared.is_green.load(SeqCst) || awaits_name();
+    (is_green && process::IS_CLIENT.load(Relaxed)).then_some(shared)
+}
+
+/// A switchover turns [`GREEN`] off just before it moves the name, and may still fail. This waits for the outcome, and
+/// returns whether the volume has got the name.
+fn gets_name(server: &Server, shared: &Shared) -> bool {
+    for _ in 0..NAME_WAIT_MILLISECONDS / POLL_MILLISECONDS {
+        if shared.is_green.load(SeqCst) {
+            break;
+        }
+        if !awaits_name() {
+            return true;
+        }
+        server.pause(POLL_MILLISECONDS);
+    }
+    false
 }
 
 /// Called before a transaction that has written is committed or prepared. It raises an error if that is refused.
 pub(super) fn admit(server: &Server) {
     let Some(shared) = as_greens_client() else { return };
-    if !ALLOWS_CHANGES.load(Relaxed) {
+    if !ALLOWS_CHANGES.load(Relaxed) && !gets_name(server, shared) {
         server.raise(*b"25006", c"cannot commit: this is the read-only green cluster of a blue/green deployment; to change it on purpose, SET sixfold.allow_changes = on");
     }
     shared.mark.store(0, SeqCst);
@@ -283,7 +307,7 @@ unsafe extern "C" fn on_transaction_event(event: c_int, _: *mut c_void) {
                 && shared.database.load(SeqCst) == *server.MyDatabaseId
                 && *source_position > shared.limit.load(SeqCst)
             {
-                server.pause(2);
+                server.pause(POLL_MILLISECONDS);
             }
         }
     }

@@ -66,3 +66,8 @@ fn an_operation_is_not_resumed_before_its_own_command_has_begun() {
 fn a_deletion_keeps_no_half_created_volume() {
     assert!(simulate("run random --seed 10336").contains("passed"));
 }
+
+#[test]
+fn a_writer_that_has_missed_its_regions_failover_does_not_reopen_its_old_volume() {
+    assert!(simulate("run point fail-over-region cut-off-hosts 1").contains("passed"));
+}

@@ -249,6 +249,29 @@ impl Inner {
 }
 
 impl Service {
+    /// Refuses an instance that was started for `served_name` and still reports on a volume with unreplicated commits.
+    ///
+    /// An instance that was cut off while its volume was set aside has missed that. It would otherwise open the volume
+    /// again, and acknowledge commits that its cluster never gets.
+    pub(crate) fn check_not_left_behind(
+        &self,
+        id: VolumeId,
+        served_name: Option<&str>,
+    ) -> Result<(), Problem> {
+        let Some(served_name) = served_name else { return Ok(()) };
+        let inner = self.lock();
+        let name = &inner.state.volume(id)?.name;
+        let mut kept = inner.state.globals.values().flat_map(|record| &record.kept);
+        let is_kept = kept.any(|kept| kept.id == id && kept.name == *name);
+        if is_kept && name != served_name {
+            let message = format!(
+                "this instance's volume is now {name}: a region's failover has given the name {served_name} to another"
+            );
+            return Err(problem(ProblemCode::Fenced, message));
+        }
+        Ok(())
+    }
+
     /// Exchanges reports with the other regions, and takes whatever step is due.
     pub(super) fn global_once(&self) {
         let mut inner = self.lock();
