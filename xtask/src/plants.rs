@@ -15,12 +15,13 @@ const SOURCES: [&str; 7] =
     ["Cargo.toml", "Cargo.lock", ".cargo", "crates", "tests", "benches", "xtask"];
 
 /// The tests that run the backup against its model: a bucket that loses objects or lists too few, steps of the clock,
-/// failing requests, and lazy restores. Some need more seeds than they usually have.
-const BACKUP_SIMULATIONS: [(&str, Option<&str>); 4] = [
-    ("incremental::losses", Some("12")),
-    ("incremental::clocks", Some("12")),
-    ("incremental::simulation", None),
-    ("incremental::lazy_copies", None),
+/// failing requests, and lazy restores. Some need more seeds than they usually have. Each goes first for the bugs whose
+/// names contain its word, because a simulation that finds nothing takes minutes.
+const BACKUP_SIMULATIONS: [(&str, Option<&str>, &str); 4] = [
+    ("incremental::losses", Some("12"), "object"),
+    ("incremental::clocks", Some("12"), "clock"),
+    ("incremental::simulation", None, "save"),
+    ("incremental::lazy_copies", None, "lazy"),
 ];
 
 /// A line of code made wrong.
@@ -338,7 +339,7 @@ pub fn run(root: &Path, seeds: u64, word: &str) -> Result<Vec<String>> {
     let mut complaints = management::run(&copy, word)?;
     let plants = PLANTS.iter().filter(|plant| plant.name.contains(word));
     for is_backup in plants.clone().map(Plant::is_in_backup).collect::<BTreeSet<_>>() {
-        if let Some(why) = play(&copy, is_backup, seeds.min(300))? {
+        if let Some(why) = play(&copy, "", is_backup, seeds.min(300))? {
             return Ok(vec![format!("nothing is planted, and yet: {why}")]);
         }
     }
@@ -348,7 +349,7 @@ pub fn run(root: &Path, seeds: u64, word: &str) -> Result<Vec<String>> {
         let places = sound.matches(plant.from).count();
         ensure!(places == 1, "\"{}\": {} has its line {places} times", plant.name, plant.file);
         fs::write(&path, sound.replacen(plant.from, plant.to, 1))?;
-        match play(&copy, plant.is_in_backup(), seeds)? {
+        match play(&copy, plant.name, plant.is_in_backup(), seeds)? {
             Some(what) => println!("{}: noticed: {what}", plant.name),
             None => complaints.push(format!("{}: not noticed in {seeds} seeds", plant.name)),
         }
@@ -366,7 +367,7 @@ fn cargo_in(copy: &Path, arguments: &[&str]) -> Command {
 }
 
 /// Builds one of the copy's simulators and runs it; the first failure, shortened.
-fn play(copy: &Path, is_backup: bool, seeds: u64) -> Result<Option<String>> {
+fn play(copy: &Path, bug: &str, is_backup: bool, seeds: u64) -> Result<Option<String>> {
     let target = copy.with_file_name("build");
     let cargo = |arguments: &[&str]| cargo_in(copy, arguments);
     let backup = ["test", "-p", "sixfold-backup", "--test", "backup_it"];
@@ -387,7 +388,9 @@ fn play(copy: &Path, is_backup: bool, seeds: u64) -> Result<Option<String>> {
         simulator.args(["--seeds", &seeds.to_string()]);
         return first_failure(&mut simulator, |line| line.starts_with("seed "));
     }
-    for (tests, seeds) in BACKUP_SIMULATIONS {
+    let mut simulations = BACKUP_SIMULATIONS;
+    simulations.sort_by_key(|(.., word)| !bug.contains(word));
+    for (tests, seeds, _) in simulations {
         let mut command = cargo(&backup);
         command.arg(tests).envs(seeds.map(|count| ("SIXFOLD_BACKUP_SEEDS", count)));
         let failure = first_failure(&mut command, |line| line.contains("panicked at"))?;

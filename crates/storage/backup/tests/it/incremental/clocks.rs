@@ -187,6 +187,22 @@ fn a_moment_that_came_twice_is_refused_with_both_positions() {
 }
 
 #[test]
+fn a_step_forward_of_only_the_writers_clock_is_reported_and_later_moments_restore() {
+    let shared = &still_world();
+    let mut rig = Rig::new(shared, RETENTION);
+    let wait = &mut |duration| rig.run_for(duration);
+    commit_for(shared, 30, wait);
+    set_clocks(shared, HOUR, 0);
+    commit_for(shared, 30, wait);
+    let later = now(shared);
+    commit_for(shared, 30, wait);
+    let end = look(shared, |index| end_of(shared, index, Time(later.0 + HOUR)));
+    assert!(is_exact(shared, end.expect("the writer's clock has shown it"), later));
+    let warnings = rig.coordinator().warnings();
+    assert!(warnings.iter().any(|warning| warning.contains("was stepped")), "{warnings:?}");
+}
+
+#[test]
 fn a_step_just_after_a_new_base_makes_the_earlier_series_moments_doubtful_too() {
     let shared = &still_world();
     let mut rig = Rig::new(shared, RETENTION);
