@@ -94,6 +94,11 @@ impl Seen<'_> {
         self.silent < AWAY_AFTER
     }
 
+    /// Whether it is here, or may only have missed a few heartbeats.
+    fn may_return(&self) -> bool {
+        self.beat.state() != InstanceState::Stopped && self.silent < AWAY_AFTER + ORDER_PATIENCE
+    }
+
     /// Whether it follows the log and could go on from there.
     fn follows(&self) -> bool {
         self.beat.role == InstanceRole::Replica && self.beat.state() == InstanceState::Ready
@@ -297,12 +302,9 @@ impl<'a> Scene<'a> {
 
     /// Whether that target may only have missed a heartbeat or be restarting its server (rule C27).
     fn awaits_target(&self) -> bool {
-        let may_return = |seen: &Seen<'_>| {
-            seen.beat.state() != InstanceState::Stopped && seen.silent < AWAY_AFTER + ORDER_PATIENCE
-        };
         let is_next = |seen: &Seen<'_>| self.told().is_none_or(|told| told.to == seen.beat.name);
         self.nodes.silent < ORDER_PATIENCE
-            && self.unable_target().is_some_and(|seen| may_return(seen) && is_next(seen))
+            && self.unable_target().is_some_and(|seen| seen.may_return() && is_next(seen))
     }
 
     /// Who takes over: whoever was told lately, so that two do not race for nothing; before that whoever is
@@ -331,8 +333,9 @@ pub(crate) fn decide(scene: &Scene<'_>) -> Step {
     match (scene.judge(), scene.wish()) {
         (Writer::Works, None) => Step::Rest,
         (Writer::Works, Some(wish)) => {
-            let target = scene.named(&wish.to).filter(|seen| seen.is_here() && seen.follows());
-            match target {
+            match scene.named(&wish.to).filter(|seen| seen.follows() && seen.may_return()) {
+                // The writer may be retiring already, so giving up now would hand the volume to another instance.
+                Some(target) if !target.is_here() => Step::Rest,
                 Some(_) => Step::Tell {
                     to: writer.clone(),
                     order: Order::Retire { epoch },

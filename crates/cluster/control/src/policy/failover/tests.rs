@@ -285,6 +285,8 @@ fn a_wish_is_carried_out_step_by_step_whoever_decides() {
         // It was for an epoch that is over.
         ([well, A, B], 4, "-"),
         ([retired, A, B], 4, "b takes over"),
+        // Its target has only missed some heartbeats.
+        ([well, "a replica ready 5 2000 1 900", B], 5, "-"),
         // Its target is gone, before and after the writer has stopped.
         ([well, gone, B], 5, "wish dropped"),
         ([retired, gone, B], 5, "b takes over"),
