@@ -52,12 +52,15 @@ fn join(request: &Join, job: &Job<'_>, (): &mut ()) -> anyhow::Result<()> {
         }
         (None, _) => bail!(Pending("the first instance to create the database".to_owned())),
         (Some(_), Some(own)) if job.control.global_of(own.id, None)?.is_some() => Ok(()),
-        (Some(primary), own) => {
-            if own.is_none() {
-                let change =
-                    NewRegion { name: region, control, volume: Some(volume) }.into_change();
-                Client::new(primary).change_global(&request.global, &change)?;
-            }
+        // A region gets its volume and its membership in one change, so waiting would not help.
+        (Some(_), Some(_)) => bail!(
+            "volume {volume} does not belong to global database {}, from which this region may have been removed; to \
+             join again, delete the cluster and create it anew",
+            request.global
+        ),
+        (Some(primary), None) => {
+            let change = NewRegion { name: region, control, volume: Some(volume) }.into_change();
+            Client::new(primary).change_global(&request.global, &change)?;
             bail!(Pending("the primary region".to_owned()))
         }
     }
