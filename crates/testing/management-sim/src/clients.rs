@@ -105,7 +105,7 @@ pub fn can_commit(world: &mut World, region: Region) -> bool {
 /// Checks that the cluster and its writer are not shown as available for long while no client can commit.
 pub fn observe_status() {
     Process::new("observer", OFFICE_HOST).run(|| {
-        let (control, mut last_true) = (control(), simulation::time());
+        let (control, mut last_true, mut last_epoch) = (control(), simulation::time(), None);
         loop {
             sleep_ms(900..1_100);
             let is_shown = control.observe_cluster(MAIN).is_ok_and(|status| {
@@ -116,7 +116,12 @@ pub fn observe_status() {
                         .any(|instance| instance.is_writer && instance.state == DbState::Available)
             });
             let mut world = world();
-            if !is_shown
+            // A failover may fit between two looks, and the next writer has its own time to be found faulty.
+            let volume = world.east.volume_named(MAIN);
+            let own = world.servers.values().filter(|server| Some(server.volume) == volume);
+            let epoch = own.filter_map(|server| server.epoch).max();
+            if std::mem::replace(&mut last_epoch, epoch) != epoch
+                || !is_shown
                 || can_commit(&mut world, Region::East)
                 || !world.is_undisturbed_since(last_true)
             {

@@ -31,6 +31,7 @@ pub fn run(region: Region) {
         sources: Vec::new(),
         followers: Vec::new(),
     };
+    let mut known_news = None;
     world().sources.remove(host);
     loop {
         let Ok(assigned) = control.replication_heartbeat(&beat) else {
@@ -48,7 +49,9 @@ pub fn run(region: Region) {
         let (node, before, clock) = (beat.node, beat.followers.pop(), assigned.clock);
         beat.followers.extend(task.and_then(|task| {
             let follow = task.follow.as_ref()?;
-            Some(Follower { control: &control, node, task, follow }.turn(before, clock))
+            let follower = Follower { control: &control, node, task, follow };
+            let newest = follower.newest_epoch(&mut known_news);
+            Some(follower.turn(before.filter(|report| Some(report.epoch) >= newest), clock))
         }));
         runtime::sleep(Duration::from_millis(assigned.again_in_ms));
     }
@@ -67,6 +70,14 @@ impl Follower<'_> {
         let (volume, generation) = (self.task.volume, self.follow.generation);
         let request = FollowerRequest { node: self.node, volume, generation, action };
         self.control.follower_request(&request).ok().map(|volume| volume.epoch)
+    }
+
+    /// Reads the volume's epoch if the task has news.
+    fn newest_epoch(&self, known_news: &mut Option<u64>) -> Option<u64> {
+        let news = Some(self.follow.news).filter(|news| Some(*news) != *known_news)?;
+        let volume = self.control.volume(self.task.volume).ok()?;
+        *known_news = Some(news);
+        Some(volume.epoch)
     }
 
     /// Opens the volume unless `before` shows that it is open, and takes what the source has.

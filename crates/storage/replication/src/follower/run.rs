@@ -243,7 +243,11 @@ impl Session<'_> {
             self.writer.state.set_hold(news.task.hold);
             (news.task.source.clone(), news.latency / 2, news.volume.take())
         };
-        volume.inspect(|volume| self.writer.learn(volume));
+        if let Some(volume) = volume {
+            // The control plane counts only a follower of the current epoch, though the nodes may never have heard of that.
+            ensure!(volume.epoch <= self.writer.epoch(), "epoch {} has been opened", volume.epoch);
+            self.writer.learn(&volume);
+        }
         let Some(address) = address else { return Ok(()) };
         if self.connection.as_ref().is_some_and(|connection| connection.address != address) {
             self.disconnect("the primary region has moved its source");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use backup::source::{LiveCluster, Reader};
 use bytes::Bytes;
-use registry::{GlobalChange, RegionState};
+use registry::{FollowerAction, FollowerRequest, GlobalChange, RegionState};
 use tests::cluster::PATIENCE;
 use tests::cluster::regions::Regions;
 use tests::hard::value;
@@ -151,6 +151,23 @@ fn a_switchover_survives_the_crash_of_either_control_plane_at_any_step() -> Resu
     // Commits of a second writer would have been set aside.
     ensure!(regions.own(EAST)?.kept.is_empty() && regions.own(WEST)?.kept.is_empty());
     Ok(())
+}
+
+#[test]
+fn a_follower_opens_its_volume_again_after_a_late_request_for_an_epoch() -> Result<()> {
+    let regions = up(&TWO, Options::default())?;
+    let volume = regions.wait_until_current(WEST, 1)?.volume.context("a volume")?;
+    let (west, node) = (regions.control(WEST)?, replicating_node(&regions, WEST)?.parse()?);
+    let open = |generation| {
+        let request = FollowerRequest { node, volume, generation, action: FollowerAction::Open };
+        west.follower_request(&request).ok()
+    };
+    let unused = (0..10).find_map(open).context("no generation is the current one")?.epoch;
+    regions.wait_for("the follower opens the volume again", || {
+        Ok((west.volume(volume)?.epoch > unused).then_some(()))
+    })?;
+    note(&regions, EAST, "later")?;
+    regions.wait_for_replica(WEST, NOTES, "later")
 }
 
 #[test]

@@ -40,13 +40,15 @@ impl Inner {
         };
         let others = config.regions.iter().filter(|region| region.name != record.own.name);
         let primary = view.status(config.primary()).filter(|of| of.name != record.own.name);
+        let epoch = self.state.volumes.get(&record.volume).map_or(0, |volume| volume.epoch);
         let follow = || FollowTask {
             generation: record.generation,
             appends: record.phase == Phase::Following,
             seeded: global::is_seeded(&self.state, record),
             source: primary.and_then(|status| status.stream_address.clone()),
             hold: self.of_replicas(record.volume, 0).0,
-            news: self.news.of_volume(record.volume),
+            // The follower also has to learn of an epoch that a late request of its own has raised.
+            news: self.news.of_volume(record.volume).wrapping_add(epoch),
         };
         ReplicationTask {
             global: config.id.clone(),
