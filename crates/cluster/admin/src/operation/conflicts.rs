@@ -35,10 +35,16 @@ pub(super) fn check_idle<K: Kind>(
 
     let mut replaced = Vec::new();
     for other in others {
-        // Once green has the name, only a switchover's own steps finish it.
-        let must_be_finished = matches!(other.operation(), Operation::SwitchToGreen(_))
-            && !is_same_kind(&other)
-            && (!K::IS_BLUE_GREEN || other.stored.value.advance.steps_done > 0);
+        let must_be_finished = match other.operation() {
+            // Once green has the name, only a switchover's own steps finish it.
+            Operation::SwitchToGreen(_) => {
+                !is_same_kind(&other)
+                    && (!K::IS_BLUE_GREEN || other.stored.value.advance.steps_done > 0)
+            }
+            // Its slots on blue would stay, and keep WAL for a green that never comes.
+            Operation::CreateGreen(_) => !K::IS_BLUE_GREEN,
+            _ => false,
+        };
         let is_abandoned =
             front.is_command && !must_be_finished && is_abandoned(&front.control, &other)?;
         let is_replaced = cluster

@@ -71,3 +71,8 @@ fn a_deletion_keeps_no_half_created_volume() {
 fn a_writer_that_has_missed_its_regions_failover_does_not_reopen_its_old_volume() {
     assert!(simulate("run point fail-over-region cut-off-hosts 1").contains("passed"));
 }
+
+#[test]
+fn a_rewind_does_not_displace_the_creation_of_green_whose_command_was_killed() {
+    assert!(simulate("run random --seed 31728").contains("passed"));
+}
