@@ -8,9 +8,12 @@ use super::record::{Record, cluster_named};
 use crate::Progress;
 use crate::front_end::FrontEnd;
 use crate::records::deployments::{self, Stage};
-use crate::records::operations::{Entry, Operation};
+use crate::records::operations::{Entry, Operation, SwitchToGreen};
 use crate::refusal::{Field, Reason};
 use crate::volumes::has_unfinished_import;
+
+/// The step of a blue/green switchover after which green is a cluster like any other.
+pub(super) const DETACH_STEP: &str = "remove green's subscriptions";
 
 /// Returns the records that a new operation takes the place of.
 pub(super) fn check_idle<K: Kind>(
@@ -108,6 +111,10 @@ pub fn check_not_deployed(control: &Client, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn has_detached(steps_done: usize) -> bool {
+    SwitchToGreen::STEPS.iter().take(steps_done).any(|step| step.name == DETACH_STEP)
+}
+
 /// Refuses a green that has got the name, until its switchover has removed its subscriptions. A copy would
 /// keep them. That switchover is recorded in old blue.
 fn check_detached(control: &Client, name: &str) -> anyhow::Result<()> {
@@ -115,7 +122,7 @@ fn check_detached(control: &Client, name: &str) -> anyhow::Result<()> {
         if let Operation::SwitchToGreen(request) = record.operation()
             && record.name != name
             && !record.has_outlived_cluster
-            && !super::blue_green::has_detached(record.stored.value.advance.steps_done)
+            && !has_detached(record.stored.value.advance.steps_done)
             && deployments::get(control, request.deployment)?
                 .is_some_and(|deployment| deployment.value.cluster == name)
         {

@@ -16,4 +16,3 @@ mod way_back;
 pub use remove::{forget, remove_leftovers};
 pub use report::{Report, State};
 pub use switch::TIMEOUT_DEFAULT;
-pub(super) use switch::has_detached;

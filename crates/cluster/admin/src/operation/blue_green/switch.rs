@@ -15,6 +15,7 @@ use super::waits::Waits;
 use super::{dismantle, way_back};
 use crate::Progress;
 use crate::front_end::FrontEnd;
+use crate::operation::conflicts::DETACH_STEP;
 use crate::operation::job::{Job, Pending, TEXT_BYTES_MAX};
 use crate::operation::kind::{Kind, Retry, Step};
 use crate::records::deployments::{self, Deployment, Stage};
@@ -25,12 +26,6 @@ use crate::volumes;
 
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 const TIMEOUT_SECONDS_MAX: u64 = 3600;
-const DETACH_STEP: &str = "remove green's subscriptions";
-
-/// Whether a switchover that has done so many steps has removed green's subscriptions.
-pub fn has_detached(steps_done: usize) -> bool {
-    SwitchToGreen::STEPS.iter().take(steps_done).any(|step| step.name == DETACH_STEP)
-}
 
 /// What the two clusters' records have against a switchover, each with its remedy.
 pub(super) fn obstacles(
