@@ -381,7 +381,7 @@ fn three_regions_rejoin_behind_and_beyond_a_fork_and_an_operator_decides_a_confl
     regions.wait_for("north sees the conflict", || {
         Ok(regions.view(NORTH)?.status("east").filter(|east| east.conflict).map(drop))
     })?;
-    assert_refused(cluster.try_sixfold(&["global", "switchover", "--to=west"])?, "diverged");
+    assert_refused(cluster.try_sixfold(&["global", "switchover", "--to=east"])?, "diverged");
     regions.global(&["failover", "--to=north", "--allow-data-loss"])?;
     cluster.start("west")?;
     [EAST, WEST].iter().try_for_each(|at| regions.wait_for_replica(*at, NOTES, "a b north"))?;
