@@ -37,7 +37,8 @@ fn green_takes_only_changes_that_are_asked_for_and_those_to_rows_are_undone() ->
         wait_for(green, "show sixfold.green", value)
     };
     set_green("off")?;
-    assert!(green.sql("begin read write; delete from account; commit").is_err());
+    let refusal = green.sql("begin read write; delete from account; commit").unwrap_err();
+    assert!(format!("{refusal:#}").contains("has not confirmed"), "{refusal:#}");
     set_green("on")?;
     assert_eq!(green.sql("select count(*) from account")?, "2");
 

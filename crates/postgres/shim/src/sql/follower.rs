@@ -37,6 +37,8 @@ const TABLE_BYTES: usize = 128;
 const POLL_MILLISECONDS: c_long = 2;
 /// How long a client's commit waits to hear that green has the name, before it is refused.
 const NAME_WAIT_MILLISECONDS: c_long = 10_000;
+/// After so long, the server's log says what the commit is waiting for.
+const NAME_LOG_MILLISECONDS: c_long = 1_000;
 
 /// The start of `ErrorData`.
 #[repr(C)]
@@ -260,25 +262,28 @@ fn as_greens_client() -> Option<&'static Shared> {
 }
 
 /// A switchover turns [`GREEN`] off just before it moves the name, and may still fail. This waits for the outcome, and
-/// returns whether the volume has got the name.
-fn gets_name(server: &Server, shared: &Shared) -> bool {
-    for _ in 0..NAME_WAIT_MILLISECONDS / POLL_MILLISECONDS {
+/// raises an error unless the volume has got the name.
+fn wait_for_name(server: &Server, shared: &Shared) {
+    for poll in 0..NAME_WAIT_MILLISECONDS / POLL_MILLISECONDS {
         if shared.is_green.load(SeqCst) {
-            break;
+            server.raise(*b"25006", c"cannot commit: this is the read-only green cluster of a blue/green deployment; to change it on purpose, SET sixfold.allow_changes = on");
         }
         if !awaits_name() {
-            return true;
+            return;
+        }
+        if poll == NAME_LOG_MILLISECONDS / POLL_MILLISECONDS {
+            server.report(LOG, *b"00000", c"a commit is waiting for the control plane to confirm this cluster's blue/green switchover");
         }
         server.pause(POLL_MILLISECONDS);
     }
-    false
+    server.raise(*b"25006", c"cannot commit: the control plane has not confirmed this cluster's blue/green switchover; see `sixfold blue-green show NAME`, and try again");
 }
 
 /// Called before a transaction that has written is committed or prepared. It raises an error if that is refused.
 pub(super) fn admit(server: &Server) {
     let Some(shared) = as_greens_client() else { return };
-    if !ALLOWS_CHANGES.load(Relaxed) && !gets_name(server, shared) {
-        server.raise(*b"25006", c"cannot commit: this is the read-only green cluster of a blue/green deployment; to change it on purpose, SET sixfold.allow_changes = on");
+    if !ALLOWS_CHANGES.load(Relaxed) {
+        wait_for_name(server, shared);
     }
     shared.mark.store(0, SeqCst);
 }
