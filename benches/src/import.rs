@@ -66,7 +66,7 @@ impl Follower {
             .by_ref()
             .inspect(|line| eprintln!("  {line}"))
             .inspect(|line| on_line(line))
-            .any(|line| line.starts_with("caught up"));
+            .any(|line| line.contains("caught up"));
         ensure!(has_caught_up, "the import has failed");
         std::thread::spawn(move || lines.count());
         Ok(follower)
