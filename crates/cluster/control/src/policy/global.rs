@@ -281,6 +281,16 @@ mod tests {
         (state, record)
     }
 
+    #[test]
+    fn the_change_that_moves_a_name_is_refused_for_a_volume_of_a_global_database() {
+        let ((mut state, _), to) = (west(), VolumeId(77));
+        let name = "main.rewinding".to_owned();
+        state.volumes.put(VolumeRecord { id: to, name, ..fixtures::volume() });
+        let sealed = (VOLUME, state.volumes[&VOLUME].epoch);
+        let refusal = crate::policy::rewind::move_name(&state, sealed, to, false).unwrap_err();
+        assert!(refusal.message.contains("belongs to global database"), "{}", refusal.message);
+    }
+
     fn term(number: u64, primary: &str) -> Term {
         Term { number, id: number.to_string(), primary: primary.to_owned(), begins: Lsn::ZERO }
     }

@@ -7,6 +7,7 @@ use types::VolumeId;
 
 use crate::error::problem;
 use crate::policy::engines::Requirement;
+use crate::policy::global::check_independent;
 use crate::store::state::{Change, State, Succession, VolumeRecord};
 
 /// Refuses a volume that instances may not use. Their answer to `code` is to look the name up again.
@@ -34,6 +35,7 @@ pub(crate) fn is_due(state: &State, from: VolumeId, to: VolumeId) -> Result<bool
     }
     match (old_suffix, new_suffix) {
         (None, Some(_)) if is_set_aside(&new.name) => {
+            check_independent(state, from, "rewound")?;
             // A major upgrade, or its undoing. Temporary, since a new leader may not have every node's list yet.
             if old.engine != new.engine {
                 Requirement::new(state, &new.engine).check_members(

@@ -30,6 +30,19 @@ impl Inner {
         }
     }
 
+    /// Refuses a volume that has lost the name by which it was found, or is about to.
+    pub(super) fn check_keeps_name(&self, id: VolumeId, name: &str) -> Result<(), Problem> {
+        let volume = self.state.volume(id)?;
+        if volume.name != name || self.rewinding.contains(&id) || self.suspensions.is_suspended(id)
+        {
+            let message = format!(
+                "volume {name} is being replaced by a rewind, an upgrade or a switchover; retry afterwards"
+            );
+            return Err(problem(ProblemCode::NotReady, message));
+        }
+        Ok(())
+    }
+
     fn check_not_rewinding(&self, id: VolumeId) -> Result<(), Problem> {
         if !self.rewinding.contains(&id) {
             return Ok(());
@@ -63,7 +76,6 @@ impl Service {
         let to = request.to;
         drop(self.lock_current(to)?);
         let mut inner = self.lock_current(from)?;
-        crate::policy::global::check_independent(&inner.state, from, "rewound")?;
         let is_due = rewind::is_due(&inner.state, from, to)?;
         [from, to].into_iter().try_for_each(|id| inner.check_not_rewinding(id))?;
         if is_due {

@@ -53,6 +53,11 @@ fn a_cluster_is_not_upgraded_before_its_switchover_has_detached_it() {
 }
 
 #[test]
+fn a_global_database_is_not_founded_on_a_volume_that_is_losing_its_name() {
+    assert!(simulate("run point upgrade overlap 10").contains("passed"));
+}
+
+#[test]
 fn a_late_creation_of_green_is_checked_again() {
     assert!(simulate("run random --seed 20573").contains("passed"));
 }

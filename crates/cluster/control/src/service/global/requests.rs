@@ -55,6 +55,7 @@ impl Service {
             );
             return Err(problem(ProblemCode::InUse, message));
         }
+        inner.check_keeps_name(found.id, volume)?;
         if found.writer.as_deref() == Some(FOLLOWER) {
             global::check_writable(&inner.state, found.id)?;
         }
