@@ -37,7 +37,7 @@ help:
 	@echo "make test-large      Test gigabyte-sized databases and values"
 	@echo "make test-groups     Run the end-to-end and large tests with many protection groups"
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
-	@echo "make bench           Compare with a stock primary and two standbys (ARGS=--help lists the rest; PROFILE=shipped)"
+	@echo "make bench           Compare with a stock primary and two standbys on equal hosts, as root (ARGS=--help lists the rest; PROFILE=shipped)"
 	@echo "make bench-reboot    Reboot the writer's host of three under systemd, and time the pause of writes"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
 	@echo "make sim-management  Run the control plane, agents, daemons and operations in a simulation (ARGS=--help)"

@@ -51,7 +51,7 @@ pub fn evict(dir: &Path) -> Result<()> {
 }
 
 /// Visits the regular files. One that a running server removes meanwhile is skipped.
-fn each_file(dir: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> Result<()> {
+pub fn each_file(dir: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> Result<()> {
     let mut pending = vec![dir.to_owned()];
     while let Some(path) = pending.pop() {
         let visited = fs::symlink_metadata(&path).and_then(|found| {

@@ -1,4 +1,5 @@
-//! Side-by-side benchmarks. Without arguments: the [`table`], Sixfold beside a primary with two standbys.
+//! Side-by-side benchmarks. Without arguments: [`hosts`], Sixfold beside a primary with two standbys on equal hosts.
+//! The [`table`] compares the two without limits of memory and disk.
 //!
 //! With options but no subcommand: commits, reads and opening, all systems alternating in one run.
 //! The systems: stock PostgreSQL alone; stock with six hot standbys, `ANY 4`; stock with six
@@ -31,6 +32,7 @@ mod grey;
 // The end-to-end suites' own: nothing may depend on their crate.
 #[path = "../../tests/src/faults/hold.rs"]
 mod hold;
+mod hosts;
 mod import;
 mod lag;
 mod large;
@@ -79,13 +81,14 @@ use crate::system::System;
 #[global_allocator]
 static ALLOCATOR: scale::Counting = scale::Counting;
 
-/// Measures Sixfold beside stock PostgreSQL on this machine. Without arguments, runs `table`; with options but
+/// Measures Sixfold beside stock PostgreSQL on this machine. Without arguments, runs `hosts`; with options but
 /// no subcommand, compares with six synchronous copies.
 #[derive(Parser, Debug)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "Examples:\n  \
     sixfold-bench\n  \
+    sixfold-bench hosts --cases tpcb\n  \
     sixfold-bench table --rows tpcb,select\n  \
     sixfold-bench --scale 50 --rounds 1\n  \
     sixfold-bench --systems alone,sixfold --workloads tpcb-like --clients 8 --seconds 10\n  \
@@ -127,7 +130,9 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Sixfold through its router beside a primary with two standbys, against the targets (the default).
+    /// Sixfold beside a primary with two standbys, on hosts with equal limits of memory and disk (the default).
+    Hosts(hosts::Arguments),
+    /// The same two through Sixfold's router, with unlimited memory and disk: cached work, bulk work and cold reads.
     Table(table::Arguments),
     /// Throughput and costs of the database host when its network link is the limit.
     Bandwidth(bandwidth::Arguments),
@@ -185,11 +190,12 @@ enum Command {
 
 fn main() -> Result<()> {
     let arguments = match std::env::args_os().len() {
-        1 => Arguments::parse_from(["sixfold-bench", "table"]),
+        1 => Arguments::parse_from(["sixfold-bench", "hosts"]),
         _ => Arguments::parse(),
     };
     let mut report = Report::default();
     match &arguments.command {
+        Some(Command::Hosts(arguments)) => return hosts::run(arguments, &mut report),
         Some(Command::Table(arguments)) => return table::run(arguments, &mut report),
         Some(Command::Bandwidth(arguments)) => return bandwidth::run(arguments, &mut report),
         Some(Command::Fleet(arguments)) => return fleet::run(arguments, &mut report),

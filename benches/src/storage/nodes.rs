@@ -113,6 +113,6 @@ impl Drop for Nodes {
     }
 }
 
-fn free_address(host: &str) -> Result<String> {
+pub fn free_address(host: &str) -> Result<String> {
     Ok(TcpListener::bind((host, 0))?.local_addr()?.to_string())
 }

@@ -1,4 +1,4 @@
-//! `table`, the default: Sixfold through its router beside a stock primary with two standbys and `ANY 1`.
+//! `table`: Sixfold through its router beside a stock primary with two standbys and `ANY 1`.
 //!
 //! Reading order: here, [`pair`] (setting up both systems), [`oltp`], [`bulk`], [`costs`], [`load`], [`cold`] and [`misses`] (the measurements),
 //! [`row`] (ratios, targets and Markdown), [`plot`].
@@ -11,7 +11,7 @@ mod misses;
 mod oltp;
 mod pair;
 mod plot;
-mod row;
+pub mod row;
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::arguments::Files;
 use crate::pgbench::SslMode;
 use crate::prewarm;
 use crate::report::Report;
-use row::{Figure, Row, Target};
+use row::{Figure, Row, Side, Target};
 
 /// Which rows, how long, how large.
 #[derive(Args, Debug)]
@@ -98,13 +98,6 @@ enum Rows {
     Load,
     /// From the writer's death to 90 % of the read rate.
     Failover,
-}
-
-/// One side of the comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Side {
-    Stock,
-    Sixfold,
 }
 
 impl Arguments {

@@ -1,10 +1,17 @@
 //! A row of the table: the samples of both systems, the figure that is judged, and its target.
 
-use super::Side;
+use clap::ValueEnum;
+
+/// One side of the comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Side {
+    Stock,
+    Sixfold,
+}
 
 /// How the judged figure follows from the medians.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Figure {
+pub enum Figure {
     /// Sixfold's over stock's.
     Ratio,
     /// Stock's over Sixfold's: a speed, from two times.
@@ -15,7 +22,7 @@ pub(super) enum Figure {
 
 /// The bound that the figure should keep.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Target {
+pub enum Target {
     AtLeast(f64),
     AtMost(f64),
     None,
@@ -23,7 +30,7 @@ pub(super) enum Target {
 
 /// See the module's description.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub struct Row {
     pub title: String,
     unit: &'static str,
     figure: Figure,
@@ -69,8 +76,9 @@ impl Row {
         let Some(figure) = self.figure() else { return "-".to_owned() };
         match (self.figure, self.unit) {
             (Figure::Own, unit) => format!("{} {unit}", digits(figure)),
-            (Figure::Ratio, "s") => format!("{figure:.2} × the time"),
+            (Figure::Ratio, "s" | "ms") => format!("{figure:.2} × the time"),
             (Figure::Ratio, "CPU s") => format!("{figure:.2} × the CPU"),
+            (Figure::Ratio, "I/Os") => format!("{figure:.2} × the I/Os"),
             _ => format!("{figure:.2} × the speed"),
         }
     }
@@ -97,7 +105,7 @@ impl Row {
 }
 
 /// The table.
-pub(super) fn markdown(rows: &[Row]) -> String {
+pub fn markdown(rows: &[Row]) -> String {
     let line = |row: &Row| {
         let verdict =
             row.attainment().map_or("-", |share| if share >= 1.0 { "Yes" } else { "**No**" });

@@ -1,0 +1,207 @@
+//! `hosts`, the default: Sixfold and a stock primary with two standbys, on hosts with equal limits of memory and disk.
+//!
+//! Without such limits both systems find all data in the machine's page cache, which hides what a storage layer is for.
+//! Network delay and a volume's base latency are not modelled.
+//!
+//! Reading order: [`plan`] (what is measured), [`host`] with [`cgroup`], [`disk`] and [`throttle`] (the simulated hosts),
+//! [`deployment`] with [`stock`] and [`ours`] (the systems on them), [`data`] and [`workload`], [`measure`], and [`results`].
+
+mod cgroup;
+mod data;
+mod deployment;
+mod disk;
+mod host;
+mod measure;
+mod ours;
+mod plan;
+mod results;
+mod stock;
+mod throttle;
+mod workload;
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use self::deployment::Deployment;
+use self::plan::{Case, Layout, Run};
+use self::results::Results;
+use crate::arguments::Files;
+use crate::report::Report;
+
+/// Both systems take a checkpoint this often.
+const CHECKPOINT_SECONDS: u32 = 30;
+
+/// Which cases, on how large hosts, and for how long.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  \
+    sixfold-bench hosts\n  \
+    sixfold-bench hosts --cases tpcb --layouts stock,separate\n  \
+    sixfold-bench hosts --seconds 30 --rounds 1 --commit-delays 0\n\n\
+    It needs root, two cores, loop devices and cgroups. With the defaults it takes about two hours, and 30 GB in --dir.\n\
+    Run the same command again to resume it. A new build of Sixfold is measured again, on the data that is there.")]
+pub struct Arguments {
+    /// Cases to measure.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "tpcb,mix,point,fast-disk")]
+    cases: Vec<Case>,
+    /// Systems to measure, in turn.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "stock,separate,shared")]
+    layouts: Vec<Layout>,
+    /// Megabytes of memory that each host has, including its page cache.
+    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u64).range(256..=1 << 20))]
+    memory: u64,
+    /// How many times a host's memory the data is.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=100))]
+    data_over_memory: u64,
+    /// Number of clients.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=80))]
+    clients: u32,
+    /// Seconds of each measurement with writes, which has a checkpoint every 30. Point reads take a quarter of that.
+    #[arg(long, default_value_t = 5 * CHECKPOINT_SECONDS, value_parser = clap::value_parser!(u32).range(4..))]
+    seconds: u32,
+    /// Seconds of warm-up before each measurement, first without the disks' limits and then with them.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    warm_up: u32,
+    /// Repetitions; the tables show medians.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Values of commit_delay to try on stock, in microseconds. It is then measured with the best one.
+    #[arg(long, value_delimiter = ',', default_value = "0,2000,6000")]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=100_000))]
+    commit_delays: Vec<u32>,
+    /// Where the hosts' disks and the results are kept. It must not be in memory, and the user postgres must be able to reach it.
+    #[arg(long, default_value = "/var/tmp/sixfold-bench-hosts")]
+    dir: PathBuf,
+    /// Discard earlier results, and keep the data.
+    #[arg(long)]
+    again: bool,
+    #[command(flatten)]
+    files: Files,
+}
+
+impl Arguments {
+    fn binary(&self) -> Result<PathBuf> {
+        let beside = std::env::current_exe()?.with_file_name("sixfold");
+        let binary = self.files.sixfold().unwrap_or(&beside);
+        binary.canonicalize().with_context(|| format!("cannot find {}", binary.display()))
+    }
+
+    /// Data of another size is loaded into a directory of its own.
+    fn data_dir(&self) -> Result<PathBuf> {
+        let name = format!("{}x{}MB", self.data_over_memory, self.memory);
+        Ok(std::path::absolute(self.dir.join(name))?)
+    }
+}
+
+/// Takes the measurements that are missing, and writes the tables.
+///
+/// # Errors
+/// When the machine lacks something, a system fails, or the benchmark is interrupted.
+pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
+    ensure!(
+        ::system::privileges::is_root(),
+        "this benchmark needs root for its cgroups and loop devices; `sixfold-bench table` runs without"
+    );
+    disk::enter_own_mount_namespace()?;
+    host::leave_database_core()?;
+    ::system::signals::install()?;
+    let dir = arguments.data_dir()?;
+    create_own_directory(&arguments.dir)?;
+    create_own_directory(&dir)?;
+    let lock = File::create(arguments.dir.join("lock"))?;
+    lock.try_lock().context("another benchmark is using this --dir")?;
+
+    let mut results = Results::open(arguments, &dir)?;
+    for round in 1..=arguments.rounds {
+        for layout in &arguments.layouts {
+            take_turn(arguments, *layout, round, &mut results)
+                .with_context(|| format!("cannot measure {}", layout.name()))?;
+        }
+    }
+    let text = results.tables(arguments);
+    eprintln!("\n{text}");
+    report.write_text(&arguments.files.table("hosts"), &text)
+}
+
+/// Root writes there, so it refuses a directory that another user has prepared.
+fn create_own_directory(dir: &Path) -> Result<()> {
+    ::system::private::create_passage(dir)
+        .with_context(|| format!("cannot create {}", dir.display()))?;
+    let found = fs::symlink_metadata(dir)?;
+    ensure!(
+        found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0,
+        "{} is not a directory that only root can change; choose another --dir",
+        dir.display()
+    );
+    Ok(())
+}
+
+/// Starts one system, takes its missing measurements of this round, and stops it.
+fn take_turn(
+    arguments: &Arguments,
+    layout: Layout,
+    round: u32,
+    results: &mut Results,
+) -> Result<()> {
+    let is_missing =
+        |case: &&Case| layout.runs(**case) && !results.has_round(layout, **case, round);
+    let missing: Vec<Case> = arguments.cases.iter().filter(is_missing).copied().collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let deployment = match layout {
+        Layout::Stock => stock::deploy(arguments)?,
+        Layout::Separate | Layout::Shared => ours::deploy(arguments, layout)?,
+    };
+    for case in missing {
+        let commit_delay = match layout {
+            Layout::Stock if case.writes() => {
+                best_commit_delay(arguments, &deployment, case, results)?
+            }
+            _ => 0,
+        };
+        let run = Run { layout, case, round: Some(round), commit_delay };
+        results.add(run, measure::measure(arguments, &deployment, run)?)?;
+    }
+    Ok(())
+}
+
+/// Tries each candidate for one checkpoint's time, unless that has been done.
+fn best_commit_delay(
+    arguments: &Arguments,
+    stock: &Deployment,
+    case: Case,
+    results: &mut Results,
+) -> Result<u32> {
+    if let [only] = arguments.commit_delays[..] {
+        return Ok(only);
+    }
+    let mut best = (0, 0.0);
+    for commit_delay in arguments.commit_delays.iter().copied() {
+        let trial = Run { layout: Layout::Stock, case, round: None, commit_delay };
+        if results.rate_of(trial).is_none() {
+            results.add(trial, measure::measure(arguments, stock, trial)?)?;
+        }
+        let rate = results.rate_of(trial).context("the trial has no result")?;
+        if rate > best.1 {
+            best = (commit_delay, rate);
+        }
+    }
+    Ok(best.0)
+}
+
+/// Sleeps, and fails after Ctrl-C, so that the hosts are removed on the way out.
+fn pause(duration: Duration) -> Result<()> {
+    let end = Instant::now() + duration;
+    loop {
+        ensure!(::system::signals::requests() == 0, "interrupted; run the same command to resume");
+        let left = end.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Ok(());
+        }
+        std::thread::sleep(left.min(Duration::from_millis(100)));
+    }
+}

@@ -1,0 +1,93 @@
+//! Sixfold on its hosts, with two storage nodes on each of three. Like stock's servers, its processes use no TLS.
+
+use std::process::Command;
+
+use anyhow::Result;
+use registry::Client;
+
+use super::deployment::{self, Deployment, Role};
+use super::host::{DATABASE_HOST, Host};
+use super::plan::Layout;
+use super::{Arguments, data};
+use crate::sixfold::free_port_pair;
+use crate::storage::nodes::free_address;
+
+const ZONES: [&str; 3] = ["a", "b", "c"];
+/// The least `node --memory`, in megabytes.
+const NODE_MEMORY_MIN: u64 = 256;
+
+/// Starts the control plane, the nodes and the instances, and loads the data if that has not been done.
+pub(super) fn deploy(arguments: &Arguments, layout: Layout) -> Result<Deployment> {
+    let is_shared = layout == Layout::Shared;
+    // The last three have the zones' nodes.
+    let hosts: &[&str] =
+        if is_shared { &[DATABASE_HOST, "b", "c"] } else { &[DATABASE_HOST, "a", "b", "c"] };
+    let deployment = Deployment::new(arguments, layout, hosts)?;
+    let mut ours = Ours { arguments, control: free_address("127.0.0.1")?, deployment };
+    ours.start_control(is_shared)?;
+    for (zone, host) in ZONES.into_iter().zip(&hosts[hosts.len() - ZONES.len()..]) {
+        (1..=2).try_for_each(|number| ours.start_node(&format!("{zone}{number}"), zone, host))?;
+    }
+    let control = Client::new(&ours.control);
+    let has_nodes = || Ok(control.topology()?.nodes.len() == types::COPIES);
+    ours.deployment.wait_until("the nodes to register", has_nodes)?;
+
+    let port = ours.deployment.port;
+    ours.start_instance(Role::Database, "a", DATABASE_HOST, port)?;
+    data::load(arguments, port)?;
+    if is_shared {
+        ours.start_instance(Role::Replica, "b", "b", free_port_pair()?)?;
+    }
+    ours.deployment.hosts.iter().try_for_each(Host::limit_memory)?;
+    Ok(ours.deployment)
+}
+
+struct Ours<'a> {
+    arguments: &'a Arguments,
+    /// The control plane's address.
+    control: String,
+    deployment: Deployment,
+}
+
+impl Ours<'_> {
+    /// A subcommand whose directory has this name, on this host's disk.
+    fn command(&self, subcommand: &str, name: &str, host: &str) -> Result<Command> {
+        let mut command = Command::new(self.arguments.binary()?);
+        command.args([subcommand, "--dir"]).arg(self.deployment.host(host)?.dir().join(name));
+        Ok(command)
+    }
+
+    fn start_control(&mut self, has_backup: bool) -> Result<()> {
+        let mut control = self.command("control", "control", "c")?;
+        control.args(["--listen", &self.control]);
+        if has_backup {
+            // Like a bucket, it is on none of the hosts' disks.
+            let bucket = self.arguments.data_dir()?.join("backup");
+            std::fs::create_dir_all(&bucket)?;
+            control.args(["--backup", &format!("file://{}", bucket.display())]);
+        }
+        self.deployment.start("control", Role::Storage, "c", &mut control)
+    }
+
+    fn start_node(&mut self, name: &str, zone: &str, host: &str) -> Result<()> {
+        let memory = format!("{}MB", NODE_MEMORY_MIN.max(self.arguments.memory / 4));
+        let mut node = self.command("node", name, host)?;
+        node.args(["--name", name, "--az", zone, "--control", &self.control, "--memory", &memory]);
+        node.args(["--listen", &free_address("127.0.0.1")?]);
+        self.deployment.start(name, Role::Storage, host, &mut node)
+    }
+
+    fn start_instance(&mut self, role: Role, zone: &str, host: &str, port: u16) -> Result<()> {
+        let name = if role == Role::Database { "writer" } else { "replica" };
+        let rules = self.deployment.host(host)?.dir().join("pg_hba.conf");
+        std::fs::write(&rules, "local all all trust\nhost all all 127.0.0.1/32 trust\n")?;
+        let mut instance = self.command("compute", name, host)?;
+        instance.args(["--name", name, "--role", name, "--az", zone, "--control", &self.control]);
+        instance.args(["--port", &port.to_string(), "--hba"]).arg(rules);
+        for setting in deployment::settings(self.arguments) {
+            instance.args(["--set", &setting]);
+        }
+        self.deployment.start(name, role, host, &mut instance)?;
+        self.deployment.wait_for(port, "select true")
+    }
+}
