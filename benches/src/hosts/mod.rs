@@ -41,7 +41,7 @@ const CHECKPOINT_SECONDS: u32 = 30;
     sixfold-bench hosts\n  \
     sixfold-bench hosts --cases tpcb --layouts stock,separate\n  \
     sixfold-bench hosts --seconds 30 --rounds 1 --commit-delays 0\n\n\
-    It needs root, two cores, loop devices and cgroups. With the defaults it takes about two hours, and 30 GB in --dir.\n\
+    It needs root, two cores, loop devices and cgroups. With the defaults it takes over an hour. The disks stay in --dir.\n\
     Run the same command again to resume it. A new build of Sixfold is measured again, on the data that is there.")]
 pub struct Arguments {
     /// Cases to measure.
