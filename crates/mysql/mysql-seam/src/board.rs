@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use ipc::sys::{self, Mapping};
 
+use crate::peers::{BLOCKS, block};
+
 /// All zeros is a valid start: nothing durable, and no lease.
 #[derive(Debug)]
 #[repr(C)]
@@ -66,6 +68,14 @@ pub struct Board {
     /// It has been given its predecessor's cache.
     #[doc(hidden)]
     pub is_warm: AtomicBool,
+    /// Its number among the servers of a replica, which gives its block of ids.
+    #[doc(hidden)]
+    pub number: AtomicU64,
+    /// How many connection ids it has given out.
+    #[doc(hidden)]
+    pub used_ids: AtomicU64,
+    /// For each block of ids: one more than the number of the replica's server that has it, or zero.
+    servers: [AtomicU64; BLOCKS],
     /// The [`Damage`] over which the server has stopped, or zero.
     damage: AtomicU8,
     /// Where that is, as text that ends at the first zero.
@@ -108,6 +118,22 @@ impl Board {
     #[must_use]
     pub fn fetch_mark(&self, thread: u32) -> Option<&AtomicU32> {
         self.fetching.get(thread as usize % self.fetching.len())
+    }
+
+    /// Gives the numbers of the replica's servers that may have clients.
+    #[doc(hidden)]
+    pub fn set_servers(&self, numbers: &[u64]) {
+        for (index, cell) in self.servers.iter().enumerate() {
+            let owner = numbers.iter().find(|number| block(**number) == index);
+            cell.store(owner.map_or(0, |number| number + 1), SeqCst);
+        }
+    }
+
+    /// Those numbers, without this server's own.
+    #[doc(hidden)]
+    pub fn peers(&self) -> impl Iterator<Item = u64> {
+        let numbers = self.servers.iter().filter_map(|cell| cell.load(SeqCst).checked_sub(1));
+        numbers.filter(|number| *number != self.number.load(SeqCst))
     }
 
     /// Publishes that the first `events` are durable.

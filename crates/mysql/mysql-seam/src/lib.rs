@@ -1,7 +1,7 @@
 //! What MariaDB's preload library and its daemon share. The server inherits all of it as descriptors: shared memory
 //! (the [`Board`]), one stream of [`Event`]s and [`Note`]s, and some sockets for [`PageRequest`]s. [`files`] and [`tables`]
 //! say what a volume stores, and [`refusal`] words the errors for the rest. `checksums`, `inventory` and `requests` serve the
-//! checks of the local files.
+//! checks of the local files, and `peers` joins the servers of a replica.
 //!
 //! Both ends belong to one build and live and die together, so nothing here is versioned.
 
@@ -13,6 +13,8 @@ pub mod files;
 pub mod inventory;
 mod messages;
 mod note;
+#[doc(hidden)]
+pub mod peers;
 pub mod refusal;
 #[doc(hidden)]
 pub mod requests;
@@ -32,6 +34,9 @@ pub const INHERITED: &str = "SIXFOLD_MYSQL_INHERITED";
 pub const INSTANCE: &str = "SIXFOLD_MYSQL_INSTANCE";
 /// Where in its `run` folder the daemon gives the rows of `replica_host_status`.
 pub const STATUS_SOCKET: &str = "status.sock";
+/// Where in that folder the library serves the daemon's sessions. A replica's server adds a dot and its number.
+#[doc(hidden)]
+pub const ADMIN_SOCKET: &str = "admin.sock";
 /// The environment variable with the server's release, such as `10.11.18`.
 pub const RELEASE: &str = "SIXFOLD_MYSQL_RELEASE";
 /// What the daemon's sessions begin with. The global values are the user's.

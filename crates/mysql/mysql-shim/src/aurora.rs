@@ -3,11 +3,12 @@
 
 use std::ffi::{CStr, CString, c_int, c_uint, c_void};
 use std::os::unix::net::UnixStream;
-use std::ptr::{NonNull, null, null_mut};
+use std::ptr::{NonNull, null};
 
 use mysql_seam::STATUS_SOCKET;
 
 use crate::server::plugins::{self, Plugin};
+use crate::server::rows::{self, Field};
 use crate::server::symbols::{Session, Text, functions, is_series_10, required};
 
 #[derive(Clone, Copy)]
@@ -50,21 +51,7 @@ struct Table {
     fill: unsafe extern "C" fn(Session, *mut c_void, *mut c_void) -> c_int,
 }
 
-/// The start of a column in an open table.
-#[repr(C)]
-struct Field {
-    private: [usize; 3],
-    table: *mut c_void,
-}
-
-#[repr(C)]
-struct FieldIterator {
-    methods: *const c_void,
-    fields: *mut NonNull<Field>,
-}
-
 functions! {
-    fn find_fields(iterator: &mut FieldIterator, table: *mut c_void) = c"_ZN20Field_iterator_table3setEP10TABLE_LIST";
     fn store_text(field: NonNull<Field>, text: *const u8, length: usize, charset: *const c_void) -> c_int =
         c"_ZN15Field_varstring5storeEPKcmPK15charset_info_st";
     fn store_number(field: NonNull<Field>, number: f64) -> c_int = c"_ZN12Field_double5storeEd";
@@ -73,7 +60,6 @@ functions! {
     } else {
         c"_ZN5Field19store_timestamp_decERK10my_timevalj"
     };
-    fn add_row(session: Session, table: *mut c_void) -> bool = c"_Z25schema_table_store_recordP3THDP5TABLE";
 }
 
 /// Only before the server's `main`.
@@ -122,21 +108,19 @@ unsafe extern "C" fn describe(table: *mut c_void) -> c_int {
 unsafe extern "C" fn fill(session: Session, table: *mut c_void, _condition: *mut c_void) -> c_int {
     let answer =
         UnixStream::connect(format!("../run/{STATUS_SOCKET}")).and_then(std::io::read_to_string);
-    let mut iterator = FieldIterator { methods: null(), fields: null_mut() };
     // SAFETY: the server has opened the table with the columns that `describe` gave.
     unsafe {
-        find_fields(&mut iterator, table);
-        let fields = std::slice::from_raw_parts(iterator.fields, COLUMNS.len());
+        let fields = rows::fields(table);
         let charset = required(c"my_charset_utf8mb4_bin");
         for row in answer.unwrap_or_default().lines() {
-            for ((value, (_, kind)), field) in row.split('\t').zip(COLUMNS).zip(fields) {
+            for ((value, (_, kind)), field) in row.split('\t').zip(COLUMNS).zip(&fields) {
                 match kind {
                     Type::Text => store_text(*field, value.as_ptr(), value.len(), charset),
                     Type::Number => store_number(*field, value.parse().unwrap_or_default()),
                     Type::Time => store_time(*field, &[value.parse().unwrap_or_default(), 0], 0),
                 };
             }
-            if add_row(session, fields[0].as_ref().table) {
+            if rows::add_row(session, &fields) {
                 return 1;
             }
         }

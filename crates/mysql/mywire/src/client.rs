@@ -5,6 +5,7 @@ use std::io::{BufReader, Read, Write};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::packet::{self, PAYLOAD_BYTES_MAX, ServerError};
+use crate::server::Reply;
 
 /// Long passwords, protocol 4.1, transactions, secure login, several statements and results, login plugins.
 pub(crate) const CAPABILITIES: u32 = 0x1 | 0x200 | 0x2000 | 0x8000 | 0x1_0000 | 0x2_0000 | 0x8_0000;
@@ -123,6 +124,27 @@ impl<S: Read + Write> Client<S> {
                 return Ok(last);
             }
         }
+    }
+
+    /// Sends a command of any kind that has one reply. Values stay bytes, and columns are not described.
+    ///
+    /// # Errors
+    /// The connection's. The server's own error is a reply.
+    #[doc(hidden)]
+    pub fn request(&mut self, command: &[u8]) -> Result<Reply, Error> {
+        self.sequence = 0;
+        self.send(command)?;
+        let first = match self.receive() {
+            Err(Error::Server(error)) => return Ok(Reply::Error(error)),
+            first => first?,
+        };
+        if let Some(mut rest) = first.strip_prefix(&[OK]) {
+            return packet::take_number(&mut rest).map(Reply::Done).ok_or(Error::Protocol);
+        }
+        self.list()?;
+        let (rows, _) = self.list()?;
+        let rows = rows.iter().map(|row| packet::values(row, <[u8]>::to_vec));
+        Ok(Reply::Rows(Vec::new(), rows.collect::<Option<_>>().ok_or(Error::Protocol)?))
     }
 
     /// The payloads up to an end marker, and the low byte of the status in that.

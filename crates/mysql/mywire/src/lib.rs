@@ -2,6 +2,8 @@
 //! for text queries, the [`server`]'s side of the same, and the tokens of [`sql`].
 
 mod client;
+#[doc(hidden)]
+pub mod kill;
 pub mod packet;
 pub mod server;
 pub mod sql;

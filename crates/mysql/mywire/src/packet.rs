@@ -79,7 +79,11 @@ pub fn take_number(bytes: &mut &[u8]) -> Option<u64> {
 
 /// The values of a row in the text protocol; `None` inside is NULL.
 #[must_use]
-pub fn row(mut payload: &[u8]) -> Option<Vec<Option<String>>> {
+pub fn row(payload: &[u8]) -> Option<Vec<Option<String>>> {
+    values(payload, |value| String::from_utf8_lossy(value).into_owned())
+}
+
+pub(crate) fn values<T>(mut payload: &[u8], convert: fn(&[u8]) -> T) -> Option<Vec<Option<T>>> {
     let mut values = Vec::new();
     while !payload.is_empty() {
         if let Some(rest) = payload.strip_prefix(&[0xfb]) {
@@ -89,7 +93,7 @@ pub fn row(mut payload: &[u8]) -> Option<Vec<Option<String>>> {
         }
         let length = usize::try_from(take_number(&mut payload)?).ok()?;
         let (value, rest) = payload.split_at_checked(length)?;
-        values.push(Some(String::from_utf8_lossy(value).into_owned()));
+        values.push(Some(convert(value)));
         payload = rest;
     }
     Some(values)

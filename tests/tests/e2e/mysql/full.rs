@@ -410,6 +410,11 @@ fn a_reader_of_mariadb_11_never_stays_on_old_rows() -> Result<()> {
     super::readers::check("11.8")
 }
 
+#[test]
+fn the_servers_of_a_replica_of_mariadb_11_act_as_one() -> Result<()> {
+    super::moves::check_peers(&["--engine-version", "11.8"])
+}
+
 /// The snapshot's rows are first read at the end, so they come from storage as of the pin.
 #[test]
 fn a_snapshot_on_a_replica_outlasts_a_gigabyte_of_log() -> Result<()> {
@@ -449,9 +454,9 @@ fn replicas_work_with_the_performance_schema_and_a_thread_pool() -> Result<()> {
         "--set=thread_handling=pool-of-threads",
         "--engine-version",
     ];
-    ["10.11", "11.8"]
-        .into_iter()
-        .try_for_each(|series| super::replicas::check(&[&options[..], &[series]].concat()))
+    ["10.11", "11.8"].into_iter().map(|series| [&options[..], &[series]].concat()).try_for_each(
+        |all| super::replicas::check(&all).and_then(|()| super::moves::check_peers(&all)),
+    )
 }
 
 /// A pool watches each socket with epoll, and 11.8 is another build.

@@ -16,6 +16,8 @@ mod migration;
 #[cfg(feature = "suites")]
 mod mixed;
 #[cfg(feature = "suites")]
+mod moves;
+#[cfg(feature = "suites")]
 mod no_binlog;
 #[cfg(feature = "suites")]
 mod readers;

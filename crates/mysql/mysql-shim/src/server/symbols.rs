@@ -64,11 +64,16 @@ functions! {
     fn has_lock(locks: *mut c_void, namespace: c_int, database: *const c_char, name: *const c_char, mode: c_int) -> bool =
         c"_ZN11MDL_context13is_lock_ownerEN7MDL_key18enum_mdl_namespaceEPKcS3_13enum_mdl_type";
     fn test_options(session: Session, options: i64) -> i64 = c"thd_test_options";
-    fn error_number(session: Session) -> c_int = c"thd_get_error_number";
+    fn set_ok(diagnostics: *mut c_void, rows: u64, id: u64, message: *const c_char) =
+        c"_ZN16Diagnostics_area13set_ok_statusEyyPKc";
+    fn error_number(session: *const c_void) -> c_int = c"thd_get_error_number";
     fn isolation(session: Session) -> c_int = c"thd_tx_isolation";
     fn id_of(session: *const c_void) -> u64 = c"thd_get_thread_id";
     fn next_id() -> u64 = c"_Z14next_thread_idv";
 }
+
+/// Far more than a session has.
+const WORDS: u64 = 1 << 14;
 
 /// The session that this thread is running.
 #[derive(Clone, Copy)]
@@ -102,6 +107,13 @@ impl Session {
         unsafe { protocol_command(self) == PING }
     }
 
+    /// Whether its client has sent the protocol's own command for `KILL`, which has no statement.
+    pub fn is_answering_kill(self) -> bool {
+        const PROCESS_KILL: c_int = 12;
+        // SAFETY: the session is this thread's.
+        unsafe { protocol_command(self) == PROCESS_KILL }
+    }
+
     /// Whether it applies a binary log.
     pub fn is_replaying(self) -> bool {
         // SAFETY: the session is this thread's.
@@ -119,18 +131,36 @@ impl Session {
     /// Whether its statement has failed, also by a warning that a strict mode has made an error.
     pub fn has_failed(self) -> bool {
         // SAFETY: the session is this thread's.
-        unsafe { error_number(self) != 0 }
+        unsafe { error_number(self.0.as_ptr()) != 0 }
+    }
+
+    /// Gives its statement, which has no outcome yet, that of a success.
+    pub fn succeed(self) {
+        // The outcome is in a structure to which the session points. The server has only a getter for a number in there,
+        // so that is given pointers to consecutive numbers, and then the same pointer throughout.
+        static INDEX: LazyLock<usize> = LazyLock::new(|| {
+            let numbers = Vec::from_iter(0..2 * WORDS as c_int);
+            let found = |step: usize| {
+                let pointers = (0..WORDS as usize).map(|index| numbers[step * index..].as_ptr());
+                // SAFETY: it follows one pointer, and reads a number near that.
+                unsafe { error_number(Vec::from_iter(pointers).as_ptr().cast()) }
+            };
+            match usize::try_from(found(1) - found(0)) {
+                Ok(index @ 1..) => index,
+                _ => fatal("this build of MariaDB has an unknown layout of sessions"),
+            }
+        });
+        // SAFETY: the session is this thread's, and the word is that pointer.
+        unsafe { set_ok(self.0.cast::<*mut c_void>().add(*INDEX).read(), 0, 0, std::ptr::null()) };
     }
 
     /// Unique among the open sessions.
     pub fn address(self) -> usize {
-        self.0.addr().get()
+        self.0.as_ptr().expose_provenance()
     }
 
     /// Gives it an unused connection id, and returns that. It must have no temporary table yet.
     pub fn assign_id(self) -> u64 {
-        /// Far more than a session has.
-        const WORDS: u64 = 1 << 14;
         // The server has only a getter. In an array of indexes, that reads the field's own index.
         static INDEX: LazyLock<usize> = LazyLock::new(|| {
             let indexes = Vec::from_iter(0..WORDS);

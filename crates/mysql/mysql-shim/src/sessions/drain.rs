@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ipc::sys::{sleep, uptime};
 use mywire::sql::tokens;
 
-use super::positions;
+use super::{peers, positions};
 use crate::descriptors::{self, Client, Kind};
 use crate::server::commands;
 use crate::server::symbols::Session;
@@ -33,6 +33,7 @@ pub(super) fn start(shim: &'static Shim) {
         loop {
             sleep(LOOK_EVERY_MS);
             positions::guard_status(shim);
+            peers::count_ids(shim);
             if shim.board.closes_idle.load(Relaxed) {
                 let is_stale = shim.board.closes_stale.load(Relaxed);
                 descriptors::for_each_client(|fd, client| {

@@ -9,7 +9,9 @@ use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::phase::{self, Phase};
-use super::{doubts, drain, engines, generated, notes, read_only, refusals, row_images, service};
+use super::{
+    doubts, drain, engines, generated, notes, peers, read_only, refusals, row_images, service,
+};
 use crate::server::commands;
 use crate::server::symbols::{Session, is_series_10, required};
 use crate::shim::{self, Shim};
@@ -215,6 +217,9 @@ fn enter(stage: Option<Stage>) {
     refusals::end_statement();
     engines::restore(session, only);
     notes::end(shim, only);
+    if stage == Stage::StatementEnd && shim.setup.is_replica {
+        peers::end_statement(session);
+    }
     match stage {
         Stage::StatementEnd => drain::end_statement(session),
         Stage::CommandEnd => drain::end_command(shim, session),

@@ -1,5 +1,5 @@
 //! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals`, `engines` and `generated` on every server;
-//! `row_images`, `doubts` and `notes` on a writer; `read_only`, `positions` and `drain` on a replica. `service` runs the
+//! `row_images`, `doubts` and `notes` on a writer; `read_only`, `positions`, `peers` and `drain` on a replica. `service` runs the
 //! daemon's own sessions.
 
 mod doubts;
@@ -8,6 +8,7 @@ mod engines;
 pub mod generated;
 mod hooks;
 pub mod notes;
+mod peers;
 pub mod phase;
 mod positions;
 mod read_only;
@@ -27,6 +28,7 @@ pub fn install(shim: &'static Shim) {
     if shim.setup.is_replica {
         read_only::install();
         positions::hide_binlog();
+        peers::install(shim);
         drain::start(shim);
         crate::support::spawn(|| shim.cache.take_over());
     } else {

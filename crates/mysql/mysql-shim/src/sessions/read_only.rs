@@ -2,13 +2,11 @@
 
 use std::ffi::c_uint;
 
+use crate::server::accounts::{ACCOUNT_AT, PRIVILEGES_AT};
 use crate::server::symbols::{Session, functions};
 use crate::server::{commands, plugins};
 use crate::support::fatal;
 
-/// Where a security context has the account's name, and its global privileges.
-const ACCOUNT_AT: usize = 24;
-const PRIVILEGES_AT: usize = 1712;
 const REPLICATION_SLAVE: u64 = 1 << 19;
 const READ_ONLY_ADMIN: u64 = 1 << 33;
 /// With these two flags, `read_only` refuses a kind of statement outright.

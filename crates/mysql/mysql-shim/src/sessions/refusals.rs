@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use mysql_seam::refusal::explain;
 use mysql_seam::tables;
 
-use super::{doubts, notes};
+use super::{doubts, notes, peers};
 use crate::server::symbols::{Session, required};
 use crate::support::Outcome;
 
@@ -56,24 +56,31 @@ pub fn end_statement() {
     REFUSAL.set(None);
 }
 
-/// Changes only the number and the wording of an error, and tells those who follow the statement.
+/// Changes the number and the wording of an error, and tells those who follow the statement. The only error that it
+/// withholds is that of a `KILL` which succeeds on another server.
 unsafe extern "C" fn report(code: c_uint, message: *const c_char, flags: c_ulong) {
     let Some(server_report) = SERVER_REPORT.get() else { return };
+    // SAFETY: it is called only for an error, whose message is terminated.
+    let said = || unsafe { CStr::from_ptr(message) }.to_bytes();
     let improve = |session: Session| match REFUSAL.take() {
         Some((code, text)) => Some((code, CString::new(text).ok()?)),
-        None => {
-            // SAFETY: the message is terminated.
-            let said = unsafe { CStr::from_ptr(message) }.to_bytes();
-            Some((code, CString::new(explain(code, said, || session.statement())?).ok()?))
-        }
+        None => Some((code, CString::new(explain(code, said(), || session.statement())?).ok()?)),
     };
     let is_error = flags & NOT_AN_ERROR == 0 && !message.is_null();
     let failed = Session::current().filter(|_| is_error);
+    let mut better = None;
     if let Some(session) = failed {
+        match peers::kill_elsewhere(session, code, said()) {
+            Some(Ok(())) => return session.succeed(),
+            Some(Err(error)) => {
+                better = CString::new(error.message).ok().map(|text| (error.code.into(), text));
+            }
+            None => {}
+        }
         doubts::on_undo(session);
         notes::on_error(session, code);
     }
-    let better = failed.and_then(improve);
+    let better = better.or_else(|| failed.and_then(improve));
     let (code, message) =
         better.as_ref().map_or((code, message), |(code, text)| (*code, text.as_ptr()));
     // SAFETY: the message outlives the call.

@@ -10,11 +10,13 @@ use std::ptr::null_mut;
 use std::slice;
 use std::sync::atomic::{Ordering::Acquire, fence};
 
+use mysql_seam::peers::Caller;
 use mywire::packet::ServerError;
 use mywire::server::{Column, Connection, Reply};
 
 use super::generated;
 use super::phase::{self, Phase};
+use crate::server::accounts;
 use crate::server::symbols::{Session, functions, required, version};
 use crate::shim::Shim;
 use crate::support::spawn;
@@ -169,6 +171,12 @@ unsafe fn serve(shim: &Shim, handle: Handle, socket: UnixStream) -> io::Result<(
                 format!("USE {}", mywire::identifier(&String::from_utf8_lossy(name))).into()
             }
             Some((&PING, _)) => Vec::new(),
+            Some((&Caller::COMMAND, request)) if shim.setup.is_replica => {
+                // SAFETY: the caller's promise.
+                let reply = unsafe { query_as_caller(handle, request) };
+                client.reply(&reply.ok_or(io::ErrorKind::InvalidData)?, false);
+                return client.flush();
+            }
             Some(_) => {
                 let message = "This socket takes only text queries".to_owned();
                 client.reply(&Reply::Error(ServerError { code: 1047, message }), false);
@@ -186,6 +194,16 @@ unsafe fn serve(shim: &Shim, handle: Handle, socket: UnixStream) -> io::Result<(
             }
         }
     }
+}
+
+/// Runs a statement for a client of another server of this replica. The session must end afterwards.
+///
+/// # Safety
+/// As for [`serve`].
+unsafe fn query_as_caller(handle: Handle, request: &[u8]) -> Option<Reply> {
+    let (caller, statement) = Caller::decode(request)?;
+    // SAFETY: the caller's promise.
+    accounts::act_as(SESSION.get()?, caller, || unsafe { query(handle, statement) })
 }
 
 /// # Safety

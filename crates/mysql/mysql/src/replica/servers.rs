@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail};
 use daemon::signals::check_stop;
 use daemon::{ReplicaHeartbeat, directory, role};
 use innodb::page::PAGE_BYTES;
+use mysql_seam::peers::block;
 use registry::InstanceState;
 use types::Lsn;
 
@@ -146,6 +147,7 @@ impl<'a> Servers<'a> {
         let backlog_bytes = lock(&self.current.progress).backlog_bytes();
         self.host.programs.check_again()?;
         let pinned = Pinned::now(self.host, &self.members, &|| self.report())?;
+        self.skip_used_blocks();
         let cache = Some(self.current.cache.clone());
         let next = Follower::start(self.host, (pinned, &self.members), cache, &|| self.report())?;
         let mut is_needless = self.warm_up(&next)?;
@@ -174,6 +176,22 @@ impl<'a> Servers<'a> {
         self.cache_source = Some(Arc::clone(&old.home));
         self.draining.push((old, Instant::now()));
         self.publish()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Follower> {
+        self.draining.iter().map(|(old, _)| old).chain([&self.current])
+    }
+
+    fn numbers(&self) -> Vec<u64> {
+        self.all().filter_map(|follower| follower.server.number).collect()
+    }
+
+    /// Gives the next server a number whose block of ids is free. One that drains can outlast any number of moves.
+    fn skip_used_blocks(&self) {
+        let (used, next) = (self.numbers(), &self.host.servers_started);
+        while used.iter().any(|number| block(*number) == block(next.load(Relaxed))) {
+            next.fetch_add(1, Relaxed);
+        }
     }
 
     /// Whether the current server needs no successor after all.
@@ -210,7 +228,8 @@ impl<'a> Servers<'a> {
 
     /// Leads clients, tools and comparisons to the current server.
     fn publish(&self) -> anyhow::Result<()> {
-        let server = &self.current.server;
+        let (server, numbers) = (&self.current.server, self.numbers());
+        self.all().for_each(|follower| follower.server.board.set_servers(&numbers));
         server.link().context("cannot link to the server's files")?;
         self.port.lead_to(&server.clients);
         *lock(&self.host.shared.replica) =

@@ -88,6 +88,7 @@ impl Server {
         let has_own_port = matches!(role, Role::Writer | Role::HeldWriter);
         let memory = memfd_create("sixfold-board", MemfdFlags::CLOEXEC)?;
         let board = Arc::new(SharedBoard::map(memory.as_raw_fd())?);
+        board.number.store(number.unwrap_or(0), Relaxed);
         layout.old_binlogs.hold(&board);
         // The stream and the socket for inspections come first.
         let pairs = (0..PAGE_SOCKETS + 2).map(|_| UnixStream::pair());

@@ -12,7 +12,7 @@ use crate::layout::RUN;
 
 /// The server's own socket, the library's, and client options for that.
 pub const SOCKET: &str = "mysqld.sock";
-pub const ADMIN_SOCKET: &str = "admin.sock";
+pub const ADMIN_SOCKET: &str = mysql_seam::ADMIN_SOCKET;
 pub const LOGIN: &str = "client.cnf";
 /// The server frees the memory of such a session's statements only when the session ends.
 const QUERIES_MAX: u32 = 200;
