@@ -38,6 +38,8 @@ pub struct Progress {
     pub stopped: Option<(String, Instant)>,
     /// Why another server should replace it, though it still follows.
     pub flaw: Option<&'static str>,
+    /// New clients go to another server.
+    pub is_replaced: bool,
     /// How far the log was passed on, and how far a comparison lets it be.
     pub place: Place,
     pub limit: Option<Place>,
@@ -57,6 +59,7 @@ impl Progress {
             polled: None,
             stopped: None,
             flaw: None,
+            is_replaced: false,
             place,
             limit: None,
             changed: BTreeSet::new(),

@@ -415,6 +415,11 @@ fn the_servers_of_a_replica_of_mariadb_11_act_as_one() -> Result<()> {
     super::moves::check_peers(&["--engine-version", "11.8"])
 }
 
+#[test]
+fn a_replaced_server_of_mariadb_11_lets_no_reader_wait_behind_its_replay() -> Result<()> {
+    super::moves::check_blocking_replay("11.8")
+}
+
 /// The snapshot's rows are first read at the end, so they come from storage as of the pin.
 #[test]
 fn a_snapshot_on_a_replica_outlasts_a_gigabyte_of_log() -> Result<()> {

@@ -203,3 +203,56 @@ pub(super) fn check_peers(options: &[&str]) -> Result<()> {
 fn kill_and_the_process_list_reach_all_servers_of_a_replica() -> Result<()> {
     check_peers(&[])
 }
+
+/// A report's transaction makes replay wait, and a reader then waits behind replay: for a table's definition, or for a row.
+pub(super) fn check_blocking_replay(series: &str) -> Result<()> {
+    let options =
+        ["--replicas=1", "--set=innodb_lock_wait_timeout=3600", "--engine-version", series];
+    let Some(cluster) = up(&options, &[])? else { return Ok(()) };
+    let (replica, mut root) =
+        (ready(&cluster, "replica-1", "replica")?, connect(cluster.writer_port())?);
+    root.query(
+        "CREATE DATABASE app; CREATE TABLE app.t (id INT PRIMARY KEY, n INT); INSERT INTO app.t VALUES (1, 0), (2, 0)",
+    )?;
+    for (held, change, read) in [
+        (
+            "SELECT * FROM app.t",
+            "ALTER TABLE app.t ADD more INT",
+            "SELECT n FROM app.t WHERE id = 1",
+        ),
+        (
+            "SELECT * FROM app.t WHERE id = 2 LOCK IN SHARE MODE",
+            "UPDATE app.t SET n = 1",
+            "SELECT n FROM app.t WHERE id = 1 LOCK IN SHARE MODE",
+        ),
+    ] {
+        let mut report = eventually(|| {
+            let mut session = connect(replica)?;
+            session.query(&format!("BEGIN; {held}"))?;
+            let has_rows = value(&mut session, "SELECT COUNT(*) FROM app.t")? == "2";
+            has_rows.then_some(session).context("the replica is behind")
+        })?;
+        let mut reader = connect(replica)?;
+        root.query(change)?;
+        // It reads until the server closes its connection.
+        let reading = std::thread::spawn(move || {
+            loop {
+                if let Err(error) = reader.query(read) {
+                    return error;
+                }
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+        });
+        wait_for_move(&mut report, replica)?;
+        let error = reading.join().ok().context("a panic")?;
+        let is_closed = matches!(&error, mywire::Error::Io(error) if error.kind() != std::io::ErrorKind::WouldBlock);
+        ensure!(is_closed, "after {change}, a reader waits: {error}");
+        ensure!(value(&mut report, "SELECT SUM(n) FROM app.t")? == "0", "the report was disturbed");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replaced_server_lets_no_reader_wait_behind_its_replay() -> Result<()> {
+    check_blocking_replay("10.11")
+}

@@ -172,6 +172,7 @@ impl<'a> Servers<'a> {
             draining = old.server.board.clients.load(Relaxed),
             "new connections go to the new server"
         );
+        lock(&old.progress).is_replaced = true;
         old.shrink();
         self.cache_source = Some(Arc::clone(&old.home));
         self.draining.push((old, Instant::now()));
