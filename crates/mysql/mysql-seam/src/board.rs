@@ -49,7 +49,10 @@ pub struct Board {
     pub wants_quiet: AtomicBool,
     /// Open client connections.
     pub clients: AtomicU64,
-    /// The server is to close connections that are idle or ping.
+    /// The server is to close connections that ping, or have been idle for minutes.
+    #[doc(hidden)]
+    pub closes_unused: AtomicBool,
+    /// It is to close those that are idle for a moment too.
     pub closes_idle: AtomicBool,
     /// It is to close the others too, between transactions.
     pub closes_busy: AtomicBool,

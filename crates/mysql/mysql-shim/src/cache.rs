@@ -385,7 +385,10 @@ impl Cache {
         if self.board.surplus_pages.load(Relaxed) > 0 {
             self.shrink_by(self.board.surplus_pages.swap(0, Relaxed));
         }
-        self.shrink_to(self.pages_max);
+        // A replica whose changed pages alone exceed the cache would otherwise fetch every other page at each use.
+        let private = self.board.private_pages.load(Relaxed);
+        let is_outgrown = private > self.pages_max;
+        self.shrink_to(if is_outgrown { private + self.pages_max / 2 } else { self.pages_max });
     }
 
     fn shrink_by(&self, pages: u64) {

@@ -420,6 +420,11 @@ fn a_replaced_server_of_mariadb_11_lets_no_reader_wait_behind_its_replay() -> Re
     super::moves::check_blocking_replay("11.8")
 }
 
+#[test]
+fn connections_to_mariadb_11_outlast_changes_beyond_the_cache() -> Result<()> {
+    super::moves::check_small_cache("11.8")
+}
+
 /// The snapshot's rows are first read at the end, so they come from storage as of the pin.
 #[test]
 fn a_snapshot_on_a_replica_outlasts_a_gigabyte_of_log() -> Result<()> {

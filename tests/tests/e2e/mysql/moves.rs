@@ -256,3 +256,37 @@ pub(super) fn check_blocking_replay(series: &str) -> Result<()> {
 fn a_replaced_server_lets_no_reader_wait_behind_its_replay() -> Result<()> {
     check_blocking_replay("10.11")
 }
+
+/// Small transactions change 80 MB of pages, while a client reads the count of them.
+pub(super) fn check_small_cache(series: &str) -> Result<()> {
+    const ROUNDS: u64 = 100;
+    let options = ["--replicas=1", "--cache-size=16MB", "--engine-version", series];
+    let Some(cluster) = up(&options, &[])? else { return Ok(()) };
+    let (replica, mut root) =
+        (ready(&cluster, "replica-1", "replica")?, connect(cluster.writer_port())?);
+    root.query(
+        "CREATE DATABASE app; USE app; CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, pad VARBINARY(7000))",
+    )?;
+    let rounds = "SELECT IFNULL(MAX(round), 0) FROM app.rounds";
+    root.query("CREATE TABLE rounds (round INT PRIMARY KEY)")?;
+    let mut reader = eventually(|| {
+        let mut session = connect(replica)?;
+        value(&mut session, rounds).map(|_| session)
+    })?;
+    for round in 1..=ROUNDS {
+        root.query(&format!(
+            "INSERT INTO t (pad) SELECT REPEAT('x', 7000) FROM seq_1_to_100; INSERT INTO rounds VALUES ({round})"
+        ))?;
+        let begun = std::time::Instant::now();
+        while value(&mut reader, rounds).context("the reader was cut off")? != round.to_string() {
+            ensure!(begun.elapsed() < PATIENCE, "the reader's server follows no more");
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    }
+    wait_for_move(&mut reader, replica)
+}
+
+#[test]
+fn a_connection_in_use_outlasts_changes_beyond_the_cache() -> Result<()> {
+    check_small_cache("10.11")
+}

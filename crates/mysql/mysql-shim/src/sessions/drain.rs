@@ -19,6 +19,8 @@ use crate::support::spawn;
 
 /// Pools check a connection before they use it, unless it was in use a moment ago.
 const IDLE_MS: u64 = 2000;
+/// A connection that is idle for so long is not in use.
+const UNUSED_MS: u64 = 300_000;
 const LOOK_EVERY_MS: u32 = 100;
 /// In place of the time since when a client is idle.
 const BUSY: u64 = u64::MAX;
@@ -34,11 +36,13 @@ pub(super) fn start(shim: &'static Shim) {
             sleep(LOOK_EVERY_MS);
             positions::guard_status(shim);
             peers::count_ids(shim);
-            if shim.board.closes_idle.load(Relaxed) {
+            if shim.board.closes_unused.load(Relaxed) {
+                let idle_ms =
+                    if shim.board.closes_idle.load(Relaxed) { IDLE_MS } else { UNUSED_MS };
                 let is_stale = shim.board.closes_stale.load(Relaxed);
                 descriptors::for_each_client(|fd, client| {
                     let since = client.idle_since.load(Relaxed);
-                    let is_unused = uptime().saturating_sub(since) >= IDLE_MS
+                    let is_unused = uptime().saturating_sub(since) >= idle_ms
                         && !client.is_in_transaction.load(Relaxed);
                     if is_unused || is_stale && since != BUSY {
                         close(fd);
@@ -74,7 +78,7 @@ pub(super) fn end_statement(session: Session) {
 /// A failed ping makes a pool reconnect without an error.
 pub fn before_reply(shim: &Shim, fd: c_int) {
     let is_ping = |session: Session| session.is_answering_ping() && is_free(session);
-    if shim.board.closes_idle.load(Relaxed) && Session::current().is_some_and(is_ping) {
+    if shim.board.closes_unused.load(Relaxed) && Session::current().is_some_and(is_ping) {
         close(fd);
     }
 }

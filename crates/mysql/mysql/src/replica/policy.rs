@@ -1,4 +1,5 @@
-//! When a replica moves to a new pin, and how the server that it leaves is drained (rules M7, M13, M20, M22). Pure.
+//! When a replica moves to a new pin, and how the server that it leaves is drained (rules M7, M13, M20, M22 and
+//! `changed-pages-may-outgrow`). Pure.
 
 use std::time::Duration;
 
@@ -17,10 +18,51 @@ const ARRIVED_AFTER: Duration = Duration::from_secs(1);
 /// The lag at which a draining server closes idle connections, and the others between transactions.
 const IDLE_LAG_MAX: Duration = Duration::from_secs(3);
 const BUSY_LAG_MAX: Duration = Duration::from_secs(60);
-/// It closes idle connections after this long in any case.
-const IDLE_DRAIN_MAX: Duration = Duration::from_secs(300);
+/// It closes connections that are not in use after this long in any case.
+const UNUSED_DRAIN_MAX: Duration = Duration::from_secs(300);
 /// With so many newer servers, one closes its connections between transactions; with more than twice, it is ended.
 const SUCCESSORS_MAX: usize = 3;
+/// Fewer changed pages than this are no reason to move or to drain, however small the cache: starting up changes some.
+const CHANGED_PAGES_MIN: u64 = 2048;
+/// A server is replaced when it has used this share of its connection ids.
+const USED_IDS_MAX: f64 = 0.75;
+
+/// The pages that replay has changed, which cannot be evicted, and the space for them. All numbers count pages.
+#[derive(Clone, Copy, Default)]
+pub struct Changed {
+    /// Those of one server, and those of all servers of the replica.
+    pub own: u64,
+    pub total: u64,
+    /// `--cache-size`.
+    pub cache: u64,
+    /// How many the disk can hold in all, once everything else is evicted.
+    pub capacity: u64,
+}
+
+impl Changed {
+    /// Why the current server is to be replaced. It goes on changing pages while it drains, so most of the disk must still
+    /// be free. A move frees nothing while clients stay on the old server, so the next waits for that as long as it can.
+    fn wear(self, has_predecessor: bool) -> Option<&'static str> {
+        let disk_max = if has_predecessor { self.capacity / 2 } else { self.capacity / 4 };
+        if self.own <= CHANGED_PAGES_MIN {
+            None
+        } else if self.own > self.cache && !has_predecessor {
+            Some("its changed pages exceed --cache-size")
+        } else {
+            (self.own > disk_max).then_some("its changed pages are filling the disk")
+        }
+    }
+
+    /// The share of the capacity that is used, as far as a replaced server is to answer for it.
+    fn pressure(self) -> f64 {
+        if self.own <= CHANGED_PAGES_MIN { 0.0 } else { self.total as f64 / self.capacity as f64 }
+    }
+
+    /// Whether a replaced server must follow no more.
+    pub fn fills_disk(self) -> bool {
+        self.pressure() > 0.9
+    }
+}
 
 /// The last start of a successor, if the running server caught up first.
 #[derive(Clone, Copy, Default)]
@@ -86,7 +128,11 @@ pub struct Facts {
     pub backlog_bytes: u32,
     pub wasted_start: WastedStart,
     pub has_stopped: bool,
-    pub is_over_cache: bool,
+    pub changed: Changed,
+    /// A server that it has replaced is still draining, and follows.
+    pub has_predecessor: bool,
+    /// The share of its connection ids that it has given out.
+    pub used_ids: f64,
     /// It is still getting its predecessor's cache.
     pub is_warming: bool,
     /// See [`Trend`].
@@ -102,6 +148,8 @@ pub struct Facts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
     Wait,
+    /// Those that ping, or have been idle for minutes.
+    CloseUnused,
     CloseIdle,
     CloseBusy,
     /// Also transactions that have no snapshot.
@@ -112,8 +160,11 @@ pub enum Drain {
 impl Facts {
     /// Why the server of this instance has to be replaced before long.
     pub fn wear(&self, instance: &str) -> Option<String> {
-        if self.is_over_cache {
-            return Some("its changed pages exceed --cache-size".to_owned());
+        if let Some(why) = self.changed.wear(self.has_predecessor) {
+            return Some(why.to_owned());
+        }
+        if self.used_ids > USED_IDS_MAX {
+            return Some("its connection ids are running out".to_owned());
         }
         // From 1 to 2, by name, so that replicas move at different times.
         let factor = 1.0 + f64::from(crc32c::crc32c(instance.as_bytes()) % 1024) / 1024.0;
@@ -147,16 +198,23 @@ impl Facts {
     /// For a server that was replaced so long ago.
     pub fn drain(&self, since: Duration, successors: usize) -> Drain {
         let spent = self.cost.spent().max(since.div_duration_f64(self.hold_time));
+        let disk = self.changed.pressure();
         if since < ARRIVED_AFTER {
             Drain::Wait
         } else if self.clients == 0 || spent >= 1.0 || successors > 2 * SUCCESSORS_MAX {
             Drain::End
         } else if self.has_stopped {
             Drain::CloseStale
-        } else if self.lag > BUSY_LAG_MAX || spent > 0.93 || successors >= SUCCESSORS_MAX {
+        } else if self.lag > BUSY_LAG_MAX
+            || spent > 0.93
+            || disk > 0.8
+            || successors >= SUCCESSORS_MAX
+        {
             Drain::CloseBusy
-        } else if self.lag > IDLE_LAG_MAX || since > IDLE_DRAIN_MAX || spent > 0.86 {
+        } else if self.lag > IDLE_LAG_MAX || spent > 0.86 || disk > 0.6 {
             Drain::CloseIdle
+        } else if since > UNUSED_DRAIN_MAX {
+            Drain::CloseUnused
         } else {
             Drain::Wait
         }
@@ -239,6 +297,39 @@ mod tests {
         assert!(roomy(100.0, HOUR).wear("any").is_some());
         assert_eq!(roomy(0.3, 100 * HOUR).wear("any"), None);
         let drain = |hours| roomy(100.0, HOUR).drain(HOUR.mul_f64(hours), 1);
-        assert_eq!([5.0, 5.9, 6.0].map(drain), [Drain::CloseIdle, Drain::CloseBusy, Drain::End]);
+        assert_eq!(drain(5.0), Drain::CloseUnused);
+        assert_eq!([5.3, 5.9, 6.0].map(drain), [Drain::CloseIdle, Drain::CloseBusy, Drain::End]);
+    }
+
+    fn changing(own: u64, total: u64, cache: u64) -> Facts {
+        Facts { changed: Changed { own, total, cache, capacity: 100_000 }, ..in_use() }
+    }
+
+    #[test]
+    fn changed_pages_start_a_move_while_most_of_the_disk_is_free() {
+        let moves = |own, cache, has_predecessor| {
+            Facts { has_predecessor, ..changing(own, own, cache) }.wear("any").is_some()
+        };
+        assert_eq!([2000, 4000].map(|own| moves(own, 100, false)), [false, true]);
+        assert_eq!([24_000, 26_000].map(|own| moves(own, 90_000, false)), [false, true]);
+        assert_eq!([49_000, 51_000].map(|own| moves(own, 100, true)), [false, true]);
+    }
+
+    #[test]
+    fn a_replaced_server_outgrows_the_cache_and_closes_connections_only_as_the_disk_fills() {
+        let states = [50_000, 70_000, 85_000, 95_000].map(|total| {
+            let facts = changing(30_000, total, 100);
+            (facts.drain(ARRIVED_AFTER, 1), facts.changed.fills_disk())
+        });
+        let closing = [Drain::Wait, Drain::CloseIdle, Drain::CloseBusy, Drain::CloseBusy];
+        assert_eq!(states.map(|(drain, _)| drain), closing);
+        assert_eq!(states.map(|(_, stops)| stops), [false, false, false, true]);
+        assert_eq!(changing(1000, 95_000, 100).drain(ARRIVED_AFTER, 1), Drain::Wait);
+    }
+
+    #[test]
+    fn a_server_is_replaced_before_its_connection_ids_run_out() {
+        let moves = |used_ids| Facts { used_ids, ..in_use() }.wear("any").is_some();
+        assert_eq!([0.7, 0.8].map(moves), [false, true]);
     }
 }

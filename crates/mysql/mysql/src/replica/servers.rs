@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use daemon::signals::check_stop;
-use daemon::{ReplicaHeartbeat, directory, role};
+use daemon::{DiskSpace, ReplicaHeartbeat, directory, role};
 use innodb::page::PAGE_BYTES;
-use mysql_seam::peers::block;
+use mysql_seam::peers::{BLOCK_IDS, block};
 use registry::InstanceState;
 use types::Lsn;
 
 use super::follow::{Follower, Home};
 use super::hold::Holds;
 use super::pin::{NoBinlog, Pinned, Pins};
-use super::policy::{Drain, Facts, WastedStart};
+use super::policy::{Changed, Drain, Facts, WastedStart};
 use super::port::Port;
 use super::region::RegionLag;
 use crate::catalog::lock;
@@ -34,8 +34,6 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
 const WARM_WITHIN: Duration = Duration::from_secs(60);
 /// A replica that has not followed for so long stops serving.
 const STALE_MAX: Duration = Duration::from_secs(30);
-/// Below this many changed pages a replica does not move, however small its cache: starting up changes some.
-const PRIVATE_PAGES_MIN: u64 = 2048;
 
 pub struct Servers<'a> {
     host: &'a Host<'a>,
@@ -287,10 +285,11 @@ impl<'a> Servers<'a> {
                 self.draining.remove(index);
                 continue;
             }
-            if facts.is_over_cache {
-                lock(&old.progress).stop("its cache is full".to_owned(), Instant::now());
+            if facts.changed.fills_disk() {
+                lock(&old.progress).stop("its disk is nearly full".to_owned(), Instant::now());
             }
             let board = &old.server.board;
+            board.closes_unused.store(drain >= Drain::CloseUnused, Relaxed);
             board.closes_idle.store(drain >= Drain::CloseIdle, Relaxed);
             board.closes_busy.store(drain >= Drain::CloseBusy, Relaxed);
             board.closes_stale.store(drain >= Drain::CloseStale, Relaxed);
@@ -299,7 +298,24 @@ impl<'a> Servers<'a> {
         }
     }
 
+    fn changed(&self, follower: &Follower) -> Changed {
+        let boards = || self.all().map(|follower| &follower.server.board);
+        let stored = boards().map(|board| board.resident_pages.load(Relaxed)).sum::<u64>();
+        let free = DiskSpace::of(&self.host.config.dir)
+            .map_or(u64::MAX, |disk| disk.free.saturating_sub(disk.headroom));
+        Changed {
+            own: follower.server.board.private_pages.load(Relaxed),
+            total: boards().map(|board| board.private_pages.load(Relaxed)).sum(),
+            cache: cache_pages(self.host),
+            capacity: stored + free / PAGE_BYTES as u64,
+        }
+    }
+
     fn facts(&self, follower: &Follower) -> Facts {
+        let changed = self.changed(follower);
+        let has_predecessor = (self.draining.iter()).any(|(old, _)| {
+            old.started < follower.started && lock(&old.progress).stopped.is_none()
+        });
         let (progress, board, now) =
             (lock(&follower.progress), &follower.server.board, Instant::now());
         let lag = progress.lag(now).unwrap_or_default();
@@ -312,8 +328,9 @@ impl<'a> Servers<'a> {
             backlog_bytes: progress.backlog_bytes(),
             wasted_start: follower.wasted_start,
             has_stopped: progress.stopped.is_some(),
-            is_over_cache: board.private_pages.load(Relaxed)
-                > cache_pages(self.host).max(PRIVATE_PAGES_MIN),
+            changed,
+            has_predecessor,
+            used_ids: board.used_ids.load(Relaxed) as f64 / BLOCK_IDS as f64,
             is_warming: is_warming(follower),
             is_gaining: trend.is_gaining(),
             age: follower.started.elapsed(),
