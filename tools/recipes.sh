@@ -41,6 +41,26 @@ from_mariadb() {
     "$home/usr/sbin/mariadbd" --no-defaults --version >/dev/null
 }
 
+# Only Debian's unstable distribution has MySQL. Its version changes without notice, so the series is checked.
+from_mysql() {
+    read_lists unstable
+    download_with_dependencies "${packages[@]}"
+    unpack_downloads
+    relocate
+    [[ $("$home/$file" --no-defaults --version) = *" Ver ${name#*-}."* ]] || fail "Debian no longer has MySQL ${name#*-}."
+}
+
+# The tests come with their own copy of the server, since both must be of one release.
+from_mysql_tests() {
+    read_lists unstable
+    download_with_dependencies mysql-server-core mysql-client-core
+    download_alone "${packages[@]}" mysql-server mysql-client
+    unpack_downloads
+    relocate
+    # The test runner looks for all programs in one place.
+    ln -sfr "$home"/usr/lib/mysql-test/bin/{comp_err,mysql?*test,mysqltest*} "$home/usr/bin/"
+}
+
 # pg_upgrade of 18.6 cannot read the tables of later releases than this one.
 from_old_minor() {
     local version
