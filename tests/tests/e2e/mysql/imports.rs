@@ -1,12 +1,15 @@
 //! After a cutover that succeeds, every table has the source's rows.
 
 use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary, wait_for_exit};
+use tests::cluster::{PATIENCE, open_to_everyone, signal, sixfold_binary, wait_for_exit};
 use tests::{Cluster, rounds};
 
 use super::harness::{connect, eventually, up, value};
@@ -57,6 +60,7 @@ const REDEFINED: [&str; 10] = [
 struct Import<'a> {
     cluster: &'a Cluster,
     source: u16,
+    work_dir: &'a Path,
     log: PathBuf,
     follower: Option<Child>,
 }
@@ -71,13 +75,36 @@ impl Import<'_> {
             &format!("mysql://root@127.0.0.1:{}", self.source),
         ]);
         command.args(flags).arg("--dir").arg(self.cluster.data_dir()).envs([NO_SPARE_TIME]);
+        command.arg("--work-dir").arg(self.work_dir);
         command
     }
 
+    fn start(&mut self, flags: &[&str]) -> Result<()> {
+        let log = File::create(&self.log)?;
+        self.follower = Some(self.command(flags).stdout(Stdio::null()).stderr(log).spawn()?);
+        Ok(())
+    }
+
     fn follow(&mut self) -> Result<()> {
-        self.follower =
-            Some(self.command(&[]).stdout(Stdio::null()).stderr(File::create(&self.log)?).spawn()?);
+        self.start(&[])?;
         self.wait_for("following the source")
+    }
+
+    fn interrupt(&mut self) -> Result<()> {
+        let follower = self.follower.as_mut().context("no follower")?;
+        signal(follower.id(), libc::SIGINT);
+        wait_for_exit(follower, Duration::from_secs(60))?;
+        self.follower = None;
+        Ok(())
+    }
+
+    /// A session on the server into which the import copies.
+    fn connect_to_copy(&self) -> Result<mywire::Client<UnixStream>> {
+        let open = |entry: std::fs::DirEntry| {
+            UnixStream::connect(entry.path().join("run/admin.sock")).ok()
+        };
+        let socket = std::fs::read_dir(self.work_dir)?.flatten().find_map(open);
+        Ok(mywire::Client::login(socket.context("no copy is running")?, "sixfold", "")?)
     }
 
     fn wait_for(&mut self, words: &str) -> Result<()> {
@@ -309,7 +336,11 @@ fn check_random(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
     run().with_context(|| all.iter().map(|workload| workload.script.as_str()).collect::<String>())
 }
 
-pub(super) fn check((from, to): (&str, &str), count: u64) -> Result<()> {
+/// Runs a test with a new source of one series, and a new cluster of another.
+fn with_import(
+    (from, to): (&str, &str),
+    test: impl FnOnce(&mut Import<'_>) -> Result<()>,
+) -> Result<()> {
     let Some(program) = server(from).filter(|_| server(to).is_some()) else { return Ok(()) };
     let Some(cluster) = up(&["--engine-version", to], &[])? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -319,18 +350,59 @@ pub(super) fn check((from, to): (&str, &str), count: u64) -> Result<()> {
     let mut import = Import {
         cluster: &cluster,
         source: stock.port,
+        work_dir: dir.path(),
         log: dir.path().join("log"),
         follower: None,
     };
-    check_known(&mut import)?;
-    check_replayed_days(&mut import)?;
-    check_server_state(&mut import)?;
-    Vec::from_iter(seeds(count))
-        .chunks(SEEDS_PER_IMPORT)
-        .try_for_each(|seeds| check_random(&mut import, seeds))
+    test(&mut import)
+}
+
+pub(super) fn check(series: (&str, &str), count: u64) -> Result<()> {
+    with_import(series, |import| {
+        check_known(import)?;
+        check_replayed_days(import)?;
+        check_server_state(import)?;
+        Vec::from_iter(seeds(count))
+            .chunks(SEEDS_PER_IMPORT)
+            .try_for_each(|seeds| check_random(import, seeds))
+    })
 }
 
 #[test]
 fn an_import_has_the_sources_rows_after_random_statements() -> Result<()> {
     check(("10.11", "10.11"), rounds(4, 100))
+}
+
+/// Waits until a statement that begins like this waits for a lock.
+fn wait_until_blocked<S: Read + Write>(server: &mut mywire::Client<S>, start: &str) -> Result<()> {
+    let blocked = format!(
+        "SELECT 1 FROM information_schema.processlist WHERE info LIKE '{start}%' AND state LIKE 'Waiting for%lock'"
+    );
+    eventually(|| server.query(&blocked)?.value().map(drop).context(blocked.clone()))
+}
+
+#[test]
+fn a_copy_that_waits_reports_progress_frees_the_source_and_can_be_interrupted() -> Result<()> {
+    with_import(("10.11", "10.11"), |import| {
+        let (mut source, mut holder) = (connect(import.source)?, connect(import.source)?);
+        holder.query("LOCK TABLES mysql.time_zone_name WRITE")?;
+        import.start(&[])?;
+        wait_until_blocked(&mut source, "FLUSH")?;
+        let said = std::fs::read_to_string(&import.log)?;
+        std::thread::sleep(Duration::from_secs(5));
+        let reports = std::fs::read_to_string(&import.log)? != said;
+
+        // This table has more rows than fit between the import and its client program.
+        let mut copy = import.connect_to_copy()?;
+        copy.query("LOCK TABLES mysql.proc READ")?;
+        holder.query("UNLOCK TABLES")?;
+        wait_until_blocked(&mut import.connect_to_copy()?, "DROP TABLE")?;
+        let written = source.query("SET lock_wait_timeout = 5; DELETE FROM mysql.time_zone_name");
+        let interrupted = import.interrupt();
+        ensure!(
+            reports && written.is_ok() && interrupted.is_ok(),
+            "reports: {reports}; {written:?}; {interrupted:?}"
+        );
+        Ok(())
+    })
 }

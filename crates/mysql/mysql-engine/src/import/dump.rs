@@ -1,7 +1,10 @@
 //! The copy: the tables' definitions, then the rows of all tables as of one snapshot, then views and triggers. Accounts,
 //! routines and events are rows of system tables.
 
-use std::io::Write as _;
+use std::cell::Cell;
+use std::io::{Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -10,7 +13,7 @@ use mysql::compare::{Chunk, Table, TableName, quoted};
 use mysql::programs::Programs;
 use mywire::quote;
 
-use super::remote::{Address, Remote, Running};
+use super::remote::{Address, Remote, Running, Wait, patiently, timed_pipe};
 use super::rows::{self, BEFORE_LOADING, Load};
 use super::tables::{self, NOT_INNODB};
 use super::{checks, connect_to_copy, defaults, definitions, settings};
@@ -18,11 +21,15 @@ use super::{checks, connect_to_copy, defaults, definitions, settings};
 const ACCOUNT: &str = "sixfold_import";
 
 /// A client that runs SQL on the instance, without logging it.
-pub(super) struct Loader(Running);
+pub(super) struct Loader<'a> {
+    client: Running,
+    input: UnixStream,
+    wait: Wait<'a>,
+}
 
-impl Loader {
-    /// It has an account until [`drop_account`].
-    pub fn start(programs: &Programs, dir: &Path) -> Result<Loader> {
+impl<'a> Loader<'a> {
+    /// It has an account until [`drop_account`]. `wait` is also called after each line.
+    pub fn start(programs: &Programs, dir: &Path, wait: Wait<'a>) -> Result<Loader<'a>> {
         let mut client = local_client(programs, "mariadb", dir)?;
         client.args([
             "--binary-mode",
@@ -31,20 +38,29 @@ impl Loader {
             "--skip-print-query-on-error",
         ]);
         client.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
-        let mut running = Running::start(client)?;
-        let mut results = running.0.stdout.take().context("no pipe")?;
-        std::thread::spawn(move || std::io::copy(&mut results, &mut std::io::sink()));
-        Ok(Loader(running))
+        let (input, theirs) = timed_pipe()?;
+        Ok(Loader { client: Running::start(client, theirs, Stdio::null())?, input, wait })
     }
 
     pub fn load(&mut self, line: &[u8]) -> Result<()> {
-        let written =
-            self.0.0.stdin.as_mut().context("no pipe")?.write_all(&[line, b"\n"].concat());
-        written.or_else(|error| self.finish().and(Err(error.into())))
+        let line = [line, b"\n"].concat();
+        let mut rest = &line[..];
+        while !rest.is_empty() {
+            match patiently(self.wait, || self.input.write(rest))? {
+                Ok(written) => rest = &rest[written..],
+                Err(error) => return self.finish().and(Err(error.into())),
+            }
+            (self.wait)()?;
+        }
+        Ok(())
     }
 
+    /// Waits until the server has run everything.
     pub fn finish(&mut self) -> Result<()> {
-        self.0.finish().context("cannot load the copy")
+        // The read ends when the client exits. If either call fails, it has exited already.
+        self.input.shutdown(Shutdown::Write).ok();
+        patiently(self.wait, || self.input.read(&mut [0]))?.ok();
+        self.client.finish().context("cannot load the copy")
     }
 }
 
@@ -65,18 +81,19 @@ pub(super) fn copy(
     let mut remote = Remote::connect(address, programs)?;
     check_time_zone(&mut remote, dir)?;
     let before = ddl_marks(&mut remote)?;
-    let (mut bytes, mut position) = (0, String::new());
-    let mut load_with = |work: &mut dyn FnMut(Load<'_>) -> Result<()>| {
-        let mut loader = Loader::start(programs, dir)?;
+    let (bytes, mut position) = (Cell::new(0), String::new());
+    let wait = || report(bytes.get());
+    let load_with = |work: &mut dyn FnMut(Load<'_>) -> Result<()>| {
+        let mut loader = Loader::start(programs, dir, &wait)?;
         work(&mut |line| {
-            bytes += line.len() as u64;
-            loader.load(line).and_then(|()| report(bytes))
+            bytes.set(bytes.get() + line.len() as u64);
+            loader.load(line)
         })?;
         loader.finish()
     };
     load_with(&mut |load| {
         let filled = define_tables(&mut remote, load)?;
-        position = copy_rows((address, programs), &mut remote, &filled, load)?;
+        position = copy_rows((address, programs), &mut remote, &filled, load, &wait)?;
         Ok(())
     })?;
     if checks::series(&remote.value("VERSION()")?) != checks::series(programs.series()) {
@@ -116,12 +133,14 @@ fn define_tables(source: &mut Remote, load: Load<'_>) -> Result<Vec<TableName>> 
 /// Copies all tables as of one snapshot, and returns its GTID position. Those in `filled` have older rows.
 ///
 /// A snapshot covers only InnoDB, so other tables are locked until they are copied. The system tables have a lock of their
-/// own, which ends first, because scheduled events wait for it.
+/// own, which ends first, because scheduled events wait for it. They are read into memory, so that this lock does not
+/// depend on the copy's server, where each of their DDL statements waits for storage several times.
 fn copy_rows(
     (address, programs): (&Address, &Programs),
     locker: &mut Remote,
     filled: &[TableName],
     load: Load<'_>,
+    wait: Wait<'_>,
 ) -> Result<String> {
     let (system, first, later) = (
         tables::system_names(locker)?,
@@ -130,16 +149,22 @@ fn copy_rows(
     );
     let (mut reader, mut system_locker) =
         (Remote::connect(address, programs)?, Remote::connect(address, programs)?);
-    locker.lock(&first)?;
-    system_locker.lock(&system)?;
+    locker.lock(&first, wait)?;
+    system_locker.lock(&system, wait)?;
     let place = reader.snapshot()?;
     let position =
         reader.value(&format!("BINLOG_GTID_POS({}, {})", quote(&place.file), place.offset))?;
+    let mut lines = Vec::new();
+    let keep = &mut |line: &[u8]| {
+        lines.push(line.to_vec());
+        wait()
+    };
     for name in &system {
-        definitions::table(&mut reader, name, load)?;
-        fill(&mut reader, name, load)?;
+        definitions::table(&mut reader, name, keep)?;
+        fill(&mut reader, name, keep)?;
     }
     system_locker.rows("UNLOCK TABLES")?;
+    lines.into_iter().try_for_each(|line| load(&line))?;
     for names in [first, later] {
         for name in names {
             if filled.contains(&name) {

@@ -1,8 +1,11 @@
 //! The source server's address, and MariaDB's clients for it. They know its TLS and its login methods.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use mysql::compare::{Sql, TableName, fields, quoted};
@@ -16,6 +19,7 @@ use super::tables::listed;
 
 const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
 pub(super) const STILL_WRITTEN: &str = "the source is still being written to; stop its clients or SET GLOBAL read_only = 1 there, and cut over again";
+const WAKE_EVERY: Duration = Duration::from_millis(200);
 /// Follows each answer. A number looks the same in every character set.
 const END: &str = "-3900000000000000000000000000000000000039";
 /// What every session needs. It is enough for [`RESET`] to run, whatever the source's settings are.
@@ -126,12 +130,40 @@ impl Address {
     }
 }
 
+/// Is called now and then while a server keeps the import waiting. It shows progress, and ends the wait with its error.
+pub(super) type Wait<'a> = &'a dyn Fn() -> Result<()>;
+
+/// Our end and a client program's end of its input or output. Unlike a pipe, ours times out after [`WAKE_EVERY`].
+pub(super) fn timed_pipe() -> Result<(UnixStream, Stdio)> {
+    let (ours, theirs) = UnixStream::pair()?;
+    ours.set_read_timeout(Some(WAKE_EVERY))?;
+    ours.set_write_timeout(Some(WAKE_EVERY))?;
+    Ok((ours, OwnedFd::from(theirs).into()))
+}
+
+/// Repeats a call on a [`timed_pipe`] while it times out. The outer error is that of `wait`.
+pub(super) fn patiently<T>(
+    wait: Wait<'_>,
+    mut call: impl FnMut() -> io::Result<T>,
+) -> Result<io::Result<T>> {
+    loop {
+        match call() {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
+                wait()?;
+            }
+            outcome => return Ok(outcome),
+        }
+    }
+}
+
 /// A client program. It is killed when this is dropped.
 pub(super) struct Running(pub Child);
 
 impl Running {
-    pub fn start(mut command: Command) -> Result<Running> {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    pub fn start(mut command: Command, input: Stdio, output: Stdio) -> Result<Running> {
+        command.stdin(input).stdout(output).stderr(Stdio::piped());
         // Ctrl-C is for this process, which then ends it.
         command.process_group(0);
         command
@@ -182,7 +214,7 @@ impl PartialOrd for Place {
 /// A session on the source, which none of the source's settings affect. It ends at its first error.
 pub(super) struct Remote {
     client: Running,
-    output: BufReader<ChildStdout>,
+    output: BufReader<UnixStream>,
     is_answering: bool,
 }
 
@@ -202,9 +234,9 @@ impl Remote {
             "--binary-as-hex",
             "--max-allowed-packet=1G",
         ]);
-        let mut client = Running::start(command)?;
-        let output = BufReader::new(client.0.stdout.take().context("no pipe")?);
-        let mut remote = Remote { client, output, is_answering: false };
+        let (output, theirs) = timed_pipe()?;
+        let client = Running::start(command, Stdio::piped(), theirs)?;
+        let mut remote = Remote { client, output: BufReader::new(output), is_answering: false };
         remote
             .rows(&format!("{SESSION}; EXECUTE IMMEDIATE {}; {SESSION}", quote(RESET)))
             .with_context(|| {
@@ -243,17 +275,28 @@ impl Remote {
 
     /// A line has the values of a row, between tabs.
     pub fn for_each_line(&mut self, take: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
-        for line in (&mut self.output).lines() {
-            match line? {
-                line if line == END => {
-                    self.is_answering = false;
-                    return Ok(());
-                }
-                line => take(&line)?,
+        self.read_lines(take, &|| Ok(()))
+    }
+
+    fn read_lines(
+        &mut self,
+        take: &mut dyn FnMut(&str) -> Result<()>,
+        wait: Wait<'_>,
+    ) -> Result<()> {
+        loop {
+            // A timeout leaves what has arrived in the line.
+            let mut line = Vec::new();
+            patiently(wait, || self.output.read_until(b'\n', &mut line))??;
+            let Some(line) = line.strip_suffix(b"\n") else {
+                self.client.finish()?;
+                bail!("the source has closed the connection")
+            };
+            if line == END.as_bytes() {
+                self.is_answering = false;
+                return Ok(());
             }
+            take(std::str::from_utf8(line)?)?;
         }
-        self.client.finish()?;
-        bail!("the source has closed the connection")
     }
 
     pub fn column(&mut self, sql: &str) -> Result<Vec<String>> {
@@ -306,11 +349,13 @@ impl Remote {
         Ok((place, prepared.is_empty() && self.rows(commits)? == before))
     }
 
-    /// Keeps writes out of these tables until `UNLOCK TABLES`, or the session's end.
-    pub fn lock(&mut self, names: &[TableName]) -> Result<()> {
+    /// Keeps writes out of these tables until `UNLOCK TABLES`, or the session's end. It waits for the transactions that
+    /// have written to them.
+    pub fn lock(&mut self, names: &[TableName], wait: Wait<'_>) -> Result<()> {
         if !names.is_empty() {
             let names: Vec<_> = names.iter().map(quoted).collect();
-            self.rows(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", names.join(", ")))?;
+            self.send(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", names.join(", ")))?;
+            self.read_lines(&mut |_| Ok(()), wait)?;
         }
         Ok(())
     }

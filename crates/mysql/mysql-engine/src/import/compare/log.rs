@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use mysql::compare::{Changes, TableName};
@@ -92,7 +93,7 @@ pub(super) fn read(
         command.args((*file == from.file).then(|| format!("--start-position={}", from.offset)));
         command.current_dir(folder.path()).arg("--").arg(file);
         let cannot = || format!("cannot read the source's binary log {file}");
-        Running::start(command)?.finish().with_context(cannot)?;
+        Running::start(command, Stdio::null(), Stdio::null())?.finish().with_context(cannot)?;
         findings.add_file(&folder.path().join(file), wanted).with_context(cannot)?;
     }
     Ok(findings)

@@ -151,7 +151,8 @@ impl Comparer<'_> {
         let mut locker =
             (!entry.is_innodb).then(|| Remote::connect(self.address, self.programs)).transpose()?;
         if let Some(locker) = &mut locker {
-            locker.lock(std::slice::from_ref(&entry.name))?;
+            let wait = || (self.report)("waiting for a lock on the source");
+            locker.lock(std::slice::from_ref(&entry.name), &wait)?;
         }
         let Some(place) = self.hold(Some(REACHED_WITHIN))? else { return Ok(()) };
         let (deadline, mut next) = (Instant::now() + ROUND, Some(first));
@@ -233,7 +234,8 @@ impl Comparer<'_> {
                 .copied_again
                 .extend((!pair.system.is_sampled).then(|| quoted(&pair.table.name)));
             self.turn.save(self.dir)?;
-            pair.repair(self.source, self.programs, self.dir)?;
+            let wait = || (self.report)(&format!("copying {} again", quoted(&pair.table.name)));
+            pair.repair(self.source, self.programs, self.dir, &wait)?;
         }
         Ok(())
     }

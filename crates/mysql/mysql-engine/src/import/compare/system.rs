@@ -9,7 +9,7 @@ use mysql::programs::Programs;
 
 use crate::import::connect_to_copy;
 use crate::import::dump::{self, Loader};
-use crate::import::remote::Remote;
+use crate::import::remote::{Remote, Wait};
 use crate::import::rows::{self, BEFORE_LOADING};
 use crate::import::tables::{COMPARED, SystemTable};
 
@@ -39,9 +39,15 @@ impl SystemPair {
     }
 
     /// The copy keeps its definition, which may be of a later series.
-    pub fn repair(&self, source: &mut Remote, programs: &Programs, dir: &Path) -> Result<()> {
+    pub fn repair(
+        &self,
+        source: &mut Remote,
+        programs: &Programs,
+        dir: &Path,
+        wait: Wait<'_>,
+    ) -> Result<()> {
         let (name, condition) = (quoted(&self.table.name), self.system.rows);
-        let mut loader = Loader::start(programs, dir)?;
+        let mut loader = Loader::start(programs, dir, wait)?;
         loader
             .load(format!("{BEFORE_LOADING} DELETE FROM {name} WHERE {condition};").as_bytes())?;
         rows::copy_where(source, &self.table, condition, &mut |line| loader.load(line))?;

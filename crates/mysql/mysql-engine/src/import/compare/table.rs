@@ -93,9 +93,9 @@ impl Pair<'_> {
         name: &TableName,
         work: impl FnOnce(&mut Remote, rows::Load<'_>) -> Result<()>,
     ) -> Result<()> {
-        let (mut loader, doing) =
-            (Loader::start(self.programs, self.dir)?, format!("copying {} again", quoted(name)));
-        work(self.source, &mut |line| loader.load(line).and_then(|()| (self.report)(&doing)))?;
+        let wait = || (self.report)(&format!("copying {} again", quoted(name)));
+        let mut loader = Loader::start(self.programs, self.dir, &wait)?;
+        work(self.source, &mut |line| loader.load(line))?;
         loader.finish()?;
         dump::drop_account(self.dir)
     }
