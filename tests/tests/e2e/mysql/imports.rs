@@ -373,6 +373,39 @@ fn an_import_has_the_sources_rows_after_random_statements() -> Result<()> {
     check(("10.11", "10.11"), rounds(4, 100))
 }
 
+#[test]
+fn a_repaired_system_table_has_values_in_the_columns_of_a_later_series() -> Result<()> {
+    with_import(("10.11", "11.8"), |import| {
+        let mut source = connect(import.source)?;
+        source.query(
+            "CREATE DATABASE known; CREATE USER kept, reduced, added, removed; GRANT ALL ON known.* TO kept, reduced, removed;
+             CREATE SERVER kept FOREIGN DATA WRAPPER mysql OPTIONS (HOST 'a');
+             CREATE SERVER changed FOREIGN DATA WRAPPER mysql OPTIONS (HOST 'b')",
+        )?;
+        import.follow()?;
+        let options = "SELECT Options FROM mysql.servers WHERE Server_name = 'kept'";
+        let before = import.connect_to_copy()?.query(options)?;
+        source.query(
+            "SET sql_log_bin = 0; REVOKE DROP ON known.* FROM reduced; GRANT ALL ON known.* TO added;
+             REVOKE ALL ON known.* FROM removed; ALTER SERVER changed OPTIONS (HOST 'B')",
+        )?;
+        let comparison = import.cut_over(&[])?;
+        let repaired = Value::from(vec!["`mysql`.`db`", "`mysql`.`servers`"]);
+        ensure!(comparison["repaired"] == repaired, "{comparison}");
+        let mut root = connect(import.cluster.writer_port())?;
+        let privileges = value(
+            &mut root,
+            "SELECT GROUP_CONCAT(User, ' ', Show_create_routine_priv ORDER BY User) FROM mysql.db WHERE Db = 'known'",
+        )?;
+        ensure!(privileges == "added Y,kept Y,reduced N", "{privileges}");
+        ensure!(root.query(options)? == before, "{before:?}");
+        let host =
+            "SELECT JSON_VALUE(Options, '$.HOST') FROM mysql.servers WHERE Server_name = 'changed'";
+        ensure!(value(&mut root, host)? == "B");
+        Ok(())
+    })
+}
+
 /// Waits until a statement that begins like this waits for a lock.
 fn wait_until_blocked<S: Read + Write>(server: &mut mywire::Client<S>, start: &str) -> Result<()> {
     let blocked = format!(

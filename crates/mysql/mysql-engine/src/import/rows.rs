@@ -14,8 +14,8 @@ pub(super) const BEFORE_LOADING: &str = "SET NAMES utf8mb4, time_zone = '+00:00'
 /// The source's offset from UTC in minutes, within the range that `time_zone` takes.
 const OFFSET: &str = "GREATEST(-779, LEAST(780, TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), \
     CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @@GLOBAL.time_zone))))";
-/// Where rows wait whose generated columns depend on the time zone.
-const STAGE: &str = "mysql.sixfold_rows";
+/// A temporary table for rows that cannot go straight into their own.
+pub(super) const STAGE: &str = "mysql.sixfold_rows";
 
 /// Takes a line of SQL.
 pub(super) type Load<'a> = &'a mut dyn FnMut(&[u8]) -> Result<()>;
@@ -107,6 +107,21 @@ pub(super) fn copy_where(
         transfer(reader, &columns, (&format!("{name} {filter}"), bytes), store)?;
     }
     Ok(())
+}
+
+/// Copies the rows for which a condition holds into [`STAGE`], which gets the definition of the copy's table. That has
+/// neither history nor generated columns.
+pub(super) fn stage(
+    reader: &mut Remote,
+    table: &Table,
+    condition: &str,
+    load: Load<'_>,
+) -> Result<()> {
+    let (name, columns) = (quoted(&table.name), Vec::from_iter(&table.columns));
+    load(format!("CREATE OR REPLACE TEMPORARY TABLE {STAGE} LIKE {name};").as_bytes())?;
+    let insert = format!("INSERT INTO {STAGE} ({}) VALUES ", list(columns.iter()));
+    let store = &mut |rows: &str| load(format!("{insert}{rows};").as_bytes());
+    transfer(reader, &columns, (&format!("{name} WHERE {condition}"), STATEMENT_BYTES), store)
 }
 
 /// A statement that moves each row from the stage into its table, in a time zone in which its generated columns get the
