@@ -406,6 +406,36 @@ fn a_repaired_system_table_has_values_in_the_columns_of_a_later_series() -> Resu
     })
 }
 
+#[test]
+fn an_import_that_does_not_compare_passes_the_rollback_of_an_old_xa_transaction() -> Result<()> {
+    with_import(("10.11", "10.11"), |import| {
+        let mut source = connect(import.source)?;
+        source.query("CREATE DATABASE known; CREATE TABLE known.paid (id INT PRIMARY KEY)")?;
+        for id in [1, 2] {
+            connect(import.source)?.query(&format!(
+                "XA START 'x{id}'; INSERT INTO known.paid VALUES ({id}); XA END 'x{id}'; XA PREPARE 'x{id}'"
+            ))?;
+        }
+        import.start(&["--no-compare"])?;
+        import.wait_for("caught up")?;
+        source.query("XA ROLLBACK 'x1'; INSERT INTO known.paid VALUES (3)")?;
+        let position = value(&mut source, "SELECT @@gtid_binlog_pos")?;
+        let wait = format!("SELECT MASTER_GTID_WAIT('{position}', {})", PATIENCE.as_secs());
+        let reached = import.connect_to_copy()?.query(&wait);
+        ensure!(
+            reached.is_ok_and(|reached| reached.value() == Some("0")),
+            "{}",
+            std::fs::read_to_string(&import.log)?
+        );
+        // The cutover meets the other one by itself, as the last thing in the log.
+        import.interrupt()?;
+        source.query("XA ROLLBACK 'x2'")?;
+        let comparison = import.cut_over(&["--no-compare"])?;
+        ensure!(comparison["kind"] == "skipped", "{comparison}");
+        import.ensure_equal()
+    })
+}
+
 /// Waits until a statement that begins like this waits for a lock.
 fn wait_until_blocked<S: Read + Write>(server: &mut mywire::Client<S>, start: &str) -> Result<()> {
     let blocked = format!(

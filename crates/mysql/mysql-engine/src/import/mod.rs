@@ -194,7 +194,9 @@ impl ImportSource for Source {
         let mut following = self.following.borrow_mut();
         let compares = following.next_round.is_some();
         if !compares {
-            Turn::take(dir)?;
+            if let Some(_turn) = Turn::take(dir)? {
+                replication::pass_unknown_rollback(dir)?;
+            }
             status = Status::of(dir)?.without_difference()?;
         }
         let lag = status.get("Seconds_Behind_Master").parse::<u64>().ok();
@@ -265,6 +267,7 @@ impl ImportSource for Source {
         let reached = format!("SELECT MASTER_GTID_WAIT({}, 0)", quote(&position));
         while local.query(&reached)?.value() != Some("0") || cutover.begun.elapsed() < IDLE_FOR {
             check_idle(&mut remote, &position)?;
+            replication::pass_unknown_rollback(dir)?;
             Status::of(dir)?.without_difference()?.check_connected(cutover.begun)?;
             wait()?;
         }

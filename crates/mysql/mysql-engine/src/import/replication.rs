@@ -49,7 +49,10 @@ impl Status {
 
     /// The same for an import that repairs nothing.
     pub fn without_difference(self) -> Result<Status> {
-        if self.row_error().is_some() { Err(self.failure("Last_SQL_Error")) } else { Ok(self) }
+        if self.row_error().is_some() && !self.is_at_unknown_rollback() {
+            return Err(self.failure("Last_SQL_Error"));
+        }
+        Ok(self)
     }
 
     fn failure(&self, column: &str) -> anyhow::Error {
@@ -74,10 +77,15 @@ impl Status {
         ROW_ERRORS.contains(&self.get("Last_SQL_Errno")).then(|| self.get("Last_SQL_Error"))
     }
 
+    /// The copy lacks only rows that the source has discarded.
+    fn is_at_unknown_rollback(&self) -> bool {
+        self.get("Last_SQL_Errno") == UNKNOWN_XA
+            && self.get("Last_SQL_Error").contains("'XA ROLLBACK ")
+    }
+
     /// How the transaction ends, if it has stopped at the end of an XA transaction that the copy does not have.
     pub fn unknown_xa(&self) -> Option<XaEnd> {
-        let is_rollback = self.get("Last_SQL_Error").contains("'XA ROLLBACK ");
-        let end = if is_rollback { XaEnd::Rollback } else { XaEnd::Commit };
+        let end = if self.is_at_unknown_rollback() { XaEnd::Rollback } else { XaEnd::Commit };
         (self.get("Last_SQL_Errno") == UNKNOWN_XA && !self.is_replaying()).then_some(end)
     }
 
@@ -131,6 +139,14 @@ pub(super) fn resume(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<
 pub(super) fn resume_after_failed(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<()> {
     connect_to_copy(dir)?.rows("SET GLOBAL sql_slave_skip_counter = 1")?;
     resume(dir, rigor, until)
+}
+
+/// Goes on if it has stopped at the rollback of an XA transaction that the copy does not have. The caller has the turn.
+pub(super) fn pass_unknown_rollback(dir: &Path) -> Result<()> {
+    if Status::of(dir)?.unknown_xa() == Some(XaEnd::Rollback) {
+        resume_after_failed(dir, Rigor::Stop, None)?;
+    }
+    Ok(())
 }
 
 /// Undoes what a comparison has left, also one that was killed. It does not go past an error.
