@@ -273,6 +273,17 @@ fn check_server_state(import: &mut Import<'_>) -> Result<()> {
     };
     check(false, [needed, "`known`.`items`"])?;
     import.cluster.run(&format!("cluster modify main {needed}"))?;
+    // Only a generated column whose values are kept refuses the import.
+    let division = "--set div_precision_increment=8";
+    source.query(
+        "SET GLOBAL div_precision_increment = 8; CREATE TABLE thirds (n INT, third DECIMAL(20, 9) AS (n / 3) VIRTUAL)",
+    )?;
+    check(true, ["settings are not imported", division])?;
+    for change in ["ADD KEY kept (n, third)", "DROP KEY kept, ADD copy DOUBLE AS (third) STORED"] {
+        source.query(&format!("ALTER TABLE thirds {change}"))?;
+        check(false, [division, "`known`.`thirds`"])?;
+    }
+    source.query("SET GLOBAL div_precision_increment = DEFAULT; DROP TABLE thirds")?;
     check(true, ["--set group_concat_max_len=999999", "'x1'"])?;
     import.follow()?;
     import.wait_for("caught up and compared")?;

@@ -20,12 +20,16 @@ const STOPWORD_TABLES: [&str; 2] =
     ["innodb_ft_server_stopword_table", "innodb_ft_user_stopword_table"];
 pub(super) const HAS_FULL_TEXT: &str = "(table_schema, table_name) IN \
     (SELECT table_schema, table_name FROM information_schema.statistics WHERE index_type = 'FULLTEXT')";
+/// A virtual column is computed like an expression in a query, unless an index or a stored column keeps its values.
+const KEEPS_GENERATED: &str = "(table_schema, table_name) IN (SELECT table_schema, table_name FROM information_schema.columns \
+    WHERE generation_expression NOT IN ('', 'ROW START', 'ROW END') AND (extra LIKE '%STORED%' OR \
+    (table_schema, table_name, column_name) IN (SELECT table_schema, table_name, column_name FROM information_schema.statistics)))";
 
 /// The tables whose stored contents depend on a setting.
 #[derive(Clone, Copy)]
 enum Dependents {
     FullText,
-    /// Those with a generated column whose expression matches this.
+    /// Those with a generated column whose expression matches this, and with one that is stored or indexed.
     Generated(&'static str),
 }
 
@@ -54,7 +58,7 @@ impl Dependents {
             Dependents::FullText => format!("engine = 'InnoDB' AND {HAS_FULL_TEXT}"),
             Dependents::Generated(pattern) => format!(
                 "(table_schema, table_name) IN (SELECT table_schema, table_name FROM information_schema.columns \
-                 WHERE generation_expression RLIKE '{pattern}')"
+                 WHERE generation_expression RLIKE '{pattern}') AND {KEEPS_GENERATED}"
             ),
         }
     }
@@ -312,8 +316,9 @@ pub(super) fn compare(
     let (needed, tables) = (as_options(needed), listed(&Vec::from_iter(tables)));
     ensure!(
         needed.is_empty() || parameters.is_none(),
-        "the cluster's settings would change what the full-text indexes or generated columns of {tables} hold; \
-         first run `sixfold cluster modify` with {needed}, and reboot the instances"
+        "the cluster's settings would change what the full-text indexes or generated columns of {tables} hold, so \
+         queries would give wrong results without any error; first run `sixfold cluster modify` with {needed}, and \
+         reboot the instances"
     );
     Ok(vec![
         ("settings are not imported; give the cluster", as_options(&found.settable)),
