@@ -1,8 +1,9 @@
-//! A blocking client without TLS. It logs in with `mysql_native_password` or, on a Unix socket, as its system user.
+//! A blocking client without TLS. It logs in with `mysql_native_password` or `caching_sha2_password` or, on a Unix socket,
+//! as its system user.
 
 use std::io::{BufReader, Read, Write};
 
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
 use crate::packet::{self, PAYLOAD_BYTES_MAX, ServerError};
 use crate::server::Reply;
@@ -15,6 +16,9 @@ pub(crate) const OK: u8 = 0;
 /// Ends a list, or asks for another login method.
 pub(crate) const END: u8 = 0xfe;
 pub(crate) const MORE_RESULTS: u8 = 8;
+/// With `caching_sha2_password`, the server either knows the proof, or asks for the password itself.
+const PROOF_IS_KNOWN: &[u8] = &[1, 3];
+const SEND_PASSWORD: &[u8] = &[1, 4];
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +79,22 @@ impl<S: Read + Write> Client<S> {
     /// # Errors
     /// When the server refuses, or the connection fails.
     pub fn login(stream: S, user: &str, password: &str) -> Result<Client<S>, Error> {
+        Client::login_with(stream, user, password, false)
+    }
+
+    /// The same on a connection that no third party can read, such as a Unix socket. MySQL asks for the password itself
+    /// at an account's first login after a start.
+    #[doc(hidden)]
+    pub fn login_privately(stream: S, user: &str, password: &str) -> Result<Client<S>, Error> {
+        Client::login_with(stream, user, password, true)
+    }
+
+    fn login_with(
+        stream: S,
+        user: &str,
+        password: &str,
+        is_private: bool,
+    ) -> Result<Client<S>, Error> {
         let mut client = Client { stream: BufReader::new(stream), sequence: 0 };
         let challenge = packet::challenge(&client.receive()?).ok_or(Error::Protocol)?;
         let proof = prove(password, &challenge);
@@ -83,11 +103,26 @@ impl<S: Read + Write> Client<S> {
         let method = b"mysql_native_password\0";
         client.send(&[&sizes[..], &charset, &[0; 23], name, &length, &proof, method].concat())?;
         loop {
-            match client.receive()?.split_first() {
-                Some((&OK, _)) => return Ok(client),
-                Some((&END, request)) => {
-                    let challenge = request.strip_prefix(method).and_then(|rest| rest.get(..20));
-                    client.send(&prove(password, challenge.ok_or(Error::Protocol)?))?;
+            match &client.receive()?[..] {
+                [OK, ..] => return Ok(client),
+                [END, request @ ..] => {
+                    let challenge = |method: &[u8]| request.strip_prefix(method)?.get(..20);
+                    client.send(
+                        &match (challenge(method), challenge(b"caching_sha2_password\0")) {
+                            (Some(challenge), _) => prove(password, challenge),
+                            (_, Some(challenge)) => prove_with_sha2(password, challenge),
+                            (None, None) => return Err(Error::Protocol),
+                        },
+                    )?;
+                }
+                PROOF_IS_KNOWN => {}
+                SEND_PASSWORD if is_private => {
+                    client.send(&[password.as_bytes(), &[0]].concat())?
+                }
+                SEND_PASSWORD => {
+                    let why =
+                        "the server wants the password itself, which needs TLS or its Unix socket";
+                    return Err(std::io::Error::new(std::io::ErrorKind::Unsupported, why).into());
                 }
                 _ => return Err(Error::Protocol),
             }
@@ -201,6 +236,16 @@ pub(crate) fn prove(password: &str, challenge: &[u8]) -> Vec<u8> {
     let once = sha1(password.as_bytes());
     let mask = sha1(&[challenge, &sha1(&once)].concat());
     once.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect()
+}
+
+/// The answer to a `caching_sha2_password` challenge.
+fn prove_with_sha2(password: &str, challenge: &[u8]) -> Vec<u8> {
+    if password.is_empty() {
+        return Vec::new();
+    }
+    let once = digest(&SHA256, password.as_bytes());
+    let mask = digest(&SHA256, &[digest(&SHA256, once.as_ref()).as_ref(), challenge].concat());
+    once.as_ref().iter().zip(mask.as_ref()).map(|(byte, mask)| byte ^ mask).collect()
 }
 
 /// What `PASSWORD()` returns for this password.
