@@ -45,15 +45,7 @@ impl<'a> Body<'a> {
             Body::Resize(length) => (3, length, &[][..]),
             Body::Catalog => (4, 0, &[][..]),
         };
-        let mut out = Vec::with_capacity(21 + bytes.len());
-        if let Some(time) = time {
-            out.extend_from_slice(&TIMED);
-            out.extend_from_slice(&time.to_le_bytes());
-        }
-        out.push(tag);
-        out.extend_from_slice(&number.to_le_bytes());
-        out.extend_from_slice(bytes);
-        out
+        assemble(time, tag, number, bytes)
     }
 
     /// Decodes a body.
@@ -61,10 +53,7 @@ impl<'a> Body<'a> {
     /// # Errors
     /// When it is cut short or of an unknown kind.
     pub fn decode(body: &'a [u8]) -> Result<Body<'a>> {
-        let body = if time(body).is_some() { &body[12..] } else { body };
-        let ([tag, number @ ..], bytes) =
-            body.split_first_chunk::<9>().ok_or(Error::Malformed("a body is cut short"))?;
-        let number = u64::from_le_bytes(*number);
+        let (tag, number, bytes) = split(body).ok_or(Error::Malformed("a body is cut short"))?;
         match tag {
             1 => Ok(Body::Redo { end_lsn: number, records: bytes }),
             2 => Ok(Body::Write { at: number, bytes }),
@@ -73,6 +62,25 @@ impl<'a> Body<'a> {
             other => Err(Error::Unsupported(format!("body tag {other}"))),
         }
     }
+}
+
+pub(crate) fn assemble(time: Option<u64>, tag: u8, number: u64, bytes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(21 + bytes.len());
+    if let Some(time) = time {
+        out.extend_from_slice(&TIMED);
+        out.extend_from_slice(&time.to_le_bytes());
+    }
+    out.push(tag);
+    out.extend_from_slice(&number.to_le_bytes());
+    out.extend_from_slice(bytes);
+    out
+}
+
+/// The tag, the number and the bytes.
+pub(crate) fn split(body: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let body = if time(body).is_some() { &body[12..] } else { body };
+    let ([tag, number @ ..], bytes) = body.split_first_chunk::<9>()?;
+    Some((*tag, u64::from_le_bytes(*number), bytes))
 }
 
 /// The time of a record that has one, in microseconds since 1970.

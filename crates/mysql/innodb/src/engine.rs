@@ -5,7 +5,7 @@ use types::{Engine, EngineError, PageKey, Span};
 use crate::body::Body;
 use crate::error::{Error, Result};
 use crate::keys::{CHUNK_BYTES, Key};
-use crate::page;
+use crate::{mysql, page};
 
 /// Applies redo to InnoDB's pages, and writes to the chunks of other files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +29,8 @@ impl Engine for InnoDb {
     fn replaces(&self, key: &PageKey, body: &[u8]) -> bool {
         match (Key::decode(key), Body::decode(body)) {
             (Some(Key::Page(id)), Ok(Body::Redo { records, .. })) => page::replaces(id, records),
+            (Some(Key::Page(id)), Err(_)) => mysql::body::decode(body)
+                .is_some_and(|(_, records)| mysql::page::replaces(id, records)),
             (Some(Key::Chunk(..)), Ok(Body::Write { bytes, .. })) => bytes.len() == CHUNK_BYTES,
             _ => false,
         }
@@ -53,7 +55,11 @@ fn apply(key: &PageKey, content: &mut Vec<u8>, body: &[u8]) -> Result<()> {
         let length = usize::try_from(length).ok().filter(|length| *length <= CHUNK_BYTES);
         length.ok_or(Error::Malformed("a write lies outside its chunk"))
     };
-    match (Key::decode(key), Body::decode(body)?) {
+    let key = Key::decode(key);
+    if let (Some(Key::Page(id)), Some((end_lsn, records))) = (key, mysql::body::decode(body)) {
+        return mysql::page::apply(id, content, records, end_lsn);
+    }
+    match (key, Body::decode(body)?) {
         (Some(Key::Page(id)), Body::Redo { end_lsn, records }) => {
             page::apply(id, content, records, end_lsn)?;
         }

@@ -9,6 +9,8 @@ mod engine;
 mod error;
 pub mod keys;
 pub mod log;
+#[doc(hidden)]
+pub mod mysql;
 pub mod page;
 
 pub use engine::InnoDb;

@@ -6,12 +6,17 @@ use crate::error::{Error, Result, fits};
 const OUTSIDE: Error = Error::Mismatch("an offset lies outside the page");
 
 /// A page that exists.
-pub(super) struct Page<'a>(&'a mut [u8]);
+pub(crate) struct Page<'a>(&'a mut [u8]);
 
 impl<'a> Page<'a> {
     pub fn new(content: &'a mut [u8]) -> Result<Page<'a>> {
         fits(content.len() == PAGE_BYTES, "the page is free or was never initialized")?;
         Ok(Page(content))
+    }
+
+    /// The same page, for a function that takes it by value.
+    pub fn reborrow(&mut self) -> Page<'_> {
+        Page(self.0)
     }
 
     pub fn get(&self, at: usize, length: usize) -> Result<&[u8]> {
@@ -67,6 +72,6 @@ impl<'a> Page<'a> {
 }
 
 /// `at - distance`, which must not be negative.
-pub(super) fn before(at: usize, distance: usize) -> Result<usize> {
+pub(crate) fn before(at: usize, distance: usize) -> Result<usize> {
     at.checked_sub(distance).ok_or(OUTSIDE)
 }

@@ -3,7 +3,7 @@
 
 use super::TRAILER_AT;
 use super::bytes::before;
-use super::index::{IndexPage, SLOTS_AT};
+use super::index::{IndexPage, LAST_INSERT_AT, ROWS_AT, SLOTS_AT};
 use crate::error::{Error, Result};
 
 const GROUP_MIN: u8 = 4;
@@ -11,7 +11,7 @@ const GROUP_MAX: u8 = 8;
 
 /// A group of rows.
 #[derive(Clone, Copy)]
-pub(super) struct Group {
+pub(crate) struct Group {
     slot: usize,
     last: usize,
     size: u8,
@@ -55,8 +55,44 @@ impl IndexPage<'_> {
         group.ok_or(Error::Mismatch("a row is in no directory group"))
     }
 
+    /// The row before this one, and how many rows of its group come before it.
+    fn find_in(&self, group: Group, row: usize) -> Result<(usize, u8)> {
+        let mut previous = self.group(group.slot - 1)?.last;
+        for earlier in 0..group.size {
+            match self.next(previous)? {
+                next if next == row => return Ok((previous, earlier)),
+                next => previous = next,
+            }
+        }
+        Err(Error::Mismatch("a row is not in the list of its page"))
+    }
+
+    /// The row that links to this one.
+    pub fn previous(&self, row: usize) -> Result<usize> {
+        Ok(self.find_in(self.group_of(row)?, row)?.0)
+    }
+
+    /// Ends the list and the directory before this row. Nothing is wiped.
+    pub fn end_before(&mut self, row: usize) -> Result<()> {
+        let group = self.group_of(row)?;
+        let (previous, earlier) = self.find_in(group, row)?;
+        self.link(previous, self.supremum())?;
+        self.store(Group { slot: group.slot, last: self.supremum(), size: earlier + 1 })?;
+        self.page.put_short(SLOTS_AT, group.slot + 1)
+    }
+
+    /// Links a new row between two others, of which the second is in `group`.
+    pub fn enlist(&mut self, row: usize, previous: usize, next: usize, group: Group) -> Result<()> {
+        self.link(row, next)?;
+        self.link(previous, row)?;
+        self.note_direction(previous, next)?;
+        self.page.put_short(LAST_INSERT_AT, row)?;
+        self.page.add(ROWS_AT, 1)?;
+        self.grow(group)
+    }
+
     /// Accounts for a row that was linked into `group`. A group that is too large gives its first rows to a new one.
-    pub fn grow(&mut self, group: Group) -> Result<()> {
+    fn grow(&mut self, group: Group) -> Result<()> {
         if group.size < GROUP_MAX {
             return self.store(Group { size: group.size + 1, ..group });
         }

@@ -11,25 +11,30 @@ use super::bytes::{Page, before};
 use super::{CONTENT_AT, TRAILER_AT, TYPE_AT};
 use crate::error::{Result, fits};
 
-pub(super) const SLOTS_AT: usize = CONTENT_AT;
-pub(super) const HEAP_TOP_AT: usize = CONTENT_AT + 2;
+pub(crate) const SLOTS_AT: usize = CONTENT_AT;
+pub(crate) const HEAP_TOP_AT: usize = CONTENT_AT + 2;
 /// Rows in the heap, free ones included. The top bit marks a compact page.
-pub(super) const HEAP_ROWS_AT: usize = CONTENT_AT + 4;
-pub(super) const FREE_LIST_AT: usize = CONTENT_AT + 6;
-pub(super) const GARBAGE_AT: usize = CONTENT_AT + 8;
-pub(super) const LAST_INSERT_AT: usize = CONTENT_AT + 10;
-pub(super) const DIRECTION_AT: usize = CONTENT_AT + 13;
-pub(super) const STREAK_AT: usize = CONTENT_AT + 14;
-pub(super) const ROWS_AT: usize = CONTENT_AT + 16;
+pub(crate) const HEAP_ROWS_AT: usize = CONTENT_AT + 4;
+pub(crate) const FREE_LIST_AT: usize = CONTENT_AT + 6;
+pub(crate) const GARBAGE_AT: usize = CONTENT_AT + 8;
+pub(crate) const LAST_INSERT_AT: usize = CONTENT_AT + 10;
+pub(crate) const DIRECTION_AT: usize = CONTENT_AT + 13;
+pub(crate) const STREAK_AT: usize = CONTENT_AT + 14;
+pub(crate) const ROWS_AT: usize = CONTENT_AT + 16;
 const LEVEL_AT: usize = CONTENT_AT + 26;
 const HEAP_AT: usize = CONTENT_AT + 56;
 
-pub(super) const NO_DIRECTION: u8 = 5;
+pub(crate) const NO_DIRECTION: u8 = 5;
 const COMPACT_BIT: usize = 0x8000;
 const BTREE_TYPE: usize = 0x45bf;
 const RTREE_TYPE: usize = 0x45be;
 /// The root of a table that was altered instantly.
 const INSTANT_TYPE: usize = 18;
+/// The index in which a MySQL tablespace keeps the definitions of its tables.
+const DICTIONARY_TYPE: usize = 0x45bd;
+const DESCENDING: u8 = 1;
+const ASCENDING: u8 = 2;
+const DIRECTION_MASK: u8 = 7;
 
 /// How rows are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ pub enum Format {
 
 impl Format {
     /// Bytes of a row's fixed header.
-    pub(super) fn fixed_bytes(self) -> usize {
+    pub(crate) fn fixed_bytes(self) -> usize {
         if self == Format::Compact { 5 } else { 6 }
     }
 
@@ -61,7 +66,7 @@ impl Format {
 }
 
 /// A page that is known to be an index page of this format.
-pub(super) struct IndexPage<'a> {
+pub(crate) struct IndexPage<'a> {
     pub page: Page<'a>,
     pub format: Format,
 }
@@ -87,11 +92,24 @@ impl<'a> IndexPage<'a> {
     }
 
     pub fn open(page: Page<'a>, format: Format) -> Result<IndexPage<'a>> {
-        let is_index = [BTREE_TYPE, RTREE_TYPE, INSTANT_TYPE].contains(&page.short(TYPE_AT)?);
-        fits(is_index, "it is not an index page")?;
+        let index = IndexPage::open_any(page)?;
+        fits(index.format == format, "it has the other row format").map(|()| index)
+    }
+
+    /// Opens an index page of either format.
+    pub fn open_any(page: Page<'a>) -> Result<IndexPage<'a>> {
+        let kinds = [BTREE_TYPE, RTREE_TYPE, INSTANT_TYPE, DICTIONARY_TYPE];
+        fits(kinds.contains(&page.short(TYPE_AT)?), "it is not an index page")?;
         let is_compact = page.short(HEAP_ROWS_AT)? & COMPACT_BIT != 0;
-        fits(is_compact == (format == Format::Compact), "it has the other row format")?;
-        Ok(IndexPage { page, format })
+        Ok(IndexPage { page, format: if is_compact { Format::Compact } else { Format::Redundant } })
+    }
+
+    pub fn infimum(&self) -> usize {
+        self.format.landmarks()[0]
+    }
+
+    pub fn supremum(&self) -> usize {
+        self.format.landmarks()[1]
     }
 
     pub fn is_leaf(&self) -> Result<bool> {
@@ -147,6 +165,31 @@ impl<'a> IndexPage<'a> {
         Ok(self.page.short(before(row, self.format.fixed_bytes() - 1)?)? >> 3)
     }
 
+    /// Takes space from the top of the heap; returns its start and its heap number.
+    pub fn extend_heap(&mut self, length: usize) -> Result<(usize, usize)> {
+        let (start, number) = (self.page.short(HEAP_TOP_AT)?, self.heap_rows()?);
+        fits(start + length <= self.directory_start()?, "the index page has no room")?;
+        self.page.put_short(HEAP_TOP_AT, start + length)?;
+        self.page.add(HEAP_ROWS_AT, 1)?;
+        Ok((start, number))
+    }
+
+    /// Tracks runs of ascending or descending inserts, by which the server chooses where to split a page.
+    pub fn note_direction(&mut self, previous: usize, next: usize) -> Result<()> {
+        if self.is_spatial()? {
+            return Ok(());
+        }
+        let last = self.page.short(LAST_INSERT_AT)?;
+        let direction = match self.page.byte(DIRECTION_AT)? & DIRECTION_MASK {
+            was if last == previous && was != DESCENDING => ASCENDING,
+            was if last == next && was != ASCENDING => DESCENDING,
+            _ => NO_DIRECTION,
+        };
+        let streak = if direction == NO_DIRECTION { 0 } else { self.page.short(STREAK_AT)? + 1 };
+        self.page.put_bits(DIRECTION_AT, DIRECTION_MASK, direction)?;
+        self.page.put_short(STREAK_AT, streak & 0xffff)
+    }
+
     /// The lengths of a redundant row's variable header and data.
     pub fn redundant_lengths(&self, row: usize) -> Result<(usize, usize)> {
         let packed = self.page.short(before(row, 4)?)?;
@@ -158,7 +201,7 @@ impl<'a> IndexPage<'a> {
 }
 
 /// The length of a redundant row's data: the end of its last field, which comes first in the header.
-pub(super) fn redundant_data_bytes(header: &[u8], is_short: bool) -> usize {
+pub(crate) fn redundant_data_bytes(header: &[u8], is_short: bool) -> usize {
     match (header, is_short) {
         ([end, ..], true) => usize::from(end & 0x7f),
         ([high, low, ..], false) => usize::from(high & 0x3f) << 8 | usize::from(*low),

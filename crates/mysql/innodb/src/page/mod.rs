@@ -7,11 +7,11 @@
 //!
 //! Redo keeps the LSN in the header current. The trailer is set by [`seal`], when a page goes to a server.
 
-mod bytes;
+pub(crate) mod bytes;
 mod directory;
-mod index;
+pub(crate) mod index;
 mod rows;
-mod undo;
+pub(crate) mod undo;
 
 use bytes::Page;
 pub use index::Format;
@@ -27,13 +27,13 @@ const PLAIN_FLAGS: u32 = 0x15;
 /// The algorithm of `PAGE_COMPRESSED` tables. It affects only what the server writes, not redo or reads.
 const COMPRESSION_FLAGS: u32 = 0xe0;
 
-const NUMBER_AT: usize = 4;
+pub(crate) const NUMBER_AT: usize = 4;
 const SIBLINGS_AT: usize = 8;
-const LSN_AT: usize = 16;
+pub(crate) const LSN_AT: usize = 16;
 pub(crate) const TYPE_AT: usize = 24;
-const SPACE_AT: usize = 34;
-const CONTENT_AT: usize = 38;
-const TRAILER_AT: usize = PAGE_BYTES - 8;
+pub(crate) const SPACE_AT: usize = 34;
+pub(crate) const CONTENT_AT: usize = 38;
+pub(crate) const TRAILER_AT: usize = PAGE_BYTES - 8;
 
 /// Applies a mini-transaction's records for one page. A page that is free or was never used is empty.
 ///
@@ -84,7 +84,7 @@ fn change(id: PageId, content: &mut Vec<u8>, operation: Operation<'_>) -> Result
     }
 }
 
-fn word<const N: usize>(page: &[u8], at: usize) -> [u8; N] {
+pub(crate) fn word<const N: usize>(page: &[u8], at: usize) -> [u8; N] {
     page.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }
 

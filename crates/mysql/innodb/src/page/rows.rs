@@ -2,15 +2,12 @@
 
 use super::bytes::{Page, before};
 use super::index::{
-    DIRECTION_AT, FREE_LIST_AT, Format, GARBAGE_AT, HEAP_ROWS_AT, HEAP_TOP_AT, IndexPage,
-    LAST_INSERT_AT, NO_DIRECTION, ROWS_AT, STREAK_AT, redundant_data_bytes,
+    FREE_LIST_AT, Format, GARBAGE_AT, HEAP_ROWS_AT, HEAP_TOP_AT, IndexPage, LAST_INSERT_AT,
+    ROWS_AT, redundant_data_bytes,
 };
 use crate::error::{Error, Result, fits};
 use crate::log::{Insert, Shape};
 
-const DESCENDING: u8 = 1;
-const ASCENDING: u8 = 2;
-const DIRECTION_MASK: u8 = 7;
 /// Kinds of compact rows, beside the ordinary 0.
 const CHILD_POINTER: usize = 1;
 const INSTANT: usize = 4;
@@ -35,17 +32,12 @@ pub(super) fn insert(page: Page<'_>, insert: &Insert<'_>) -> Result<()> {
     let new = index.assemble(insert, previous)?;
     let (start, heap_number) = match insert.reuses {
         true => index.reuse(&new, insert.shape)?,
-        false => index.extend_heap(&new)?,
+        false => index.extend_heap(new.bytes.len())?,
     };
     let row = start + new.origin;
     index.page.put(start, &new.bytes)?;
     index.write_fixed_header(row, insert, heap_number)?;
-    index.link(row, next)?;
-    index.link(previous, row)?;
-    index.note_direction(previous, next)?;
-    index.page.put_short(LAST_INSERT_AT, row)?;
-    index.page.add(ROWS_AT, 1)?;
-    index.grow(group)
+    index.enlist(row, previous, next, group)
 }
 
 pub(super) fn delete(page: Page<'_>, after: usize, compact: Option<(usize, usize)>) -> Result<()> {
@@ -88,15 +80,6 @@ impl IndexPage<'_> {
         Ok(NewRow { bytes, origin })
     }
 
-    /// Takes space from the top of the heap; returns its start and its heap number.
-    fn extend_heap(&mut self, new: &NewRow) -> Result<(usize, usize)> {
-        let (start, number) = (self.page.short(HEAP_TOP_AT)?, self.heap_rows()?);
-        fits(start + new.bytes.len() <= self.directory_start()?, "the index page has no room")?;
-        self.page.put_short(HEAP_TOP_AT, start + new.bytes.len())?;
-        self.page.add(HEAP_ROWS_AT, 1)?;
-        Ok((start, number))
-    }
-
     /// Takes the space of the first free row; returns its start and its heap number.
     fn reuse(&mut self, new: &NewRow, shape: Shape) -> Result<(usize, usize)> {
         let free = self.page.short(FREE_LIST_AT)?;
@@ -127,22 +110,6 @@ impl IndexPage<'_> {
                 self.page.put(at + 1, &(packed as u32).to_be_bytes()[1..])
             }
         }
-    }
-
-    /// Tracks runs of ascending or descending inserts, by which the server chooses where to split a page.
-    fn note_direction(&mut self, previous: usize, next: usize) -> Result<()> {
-        if self.is_spatial()? {
-            return Ok(());
-        }
-        let last = self.page.short(LAST_INSERT_AT)?;
-        let direction = match self.page.byte(DIRECTION_AT)? & DIRECTION_MASK {
-            was if last == previous && was != DESCENDING => ASCENDING,
-            was if last == next && was != ASCENDING => DESCENDING,
-            _ => NO_DIRECTION,
-        };
-        let streak = if direction == NO_DIRECTION { 0 } else { self.page.short(STREAK_AT)? + 1 };
-        self.page.put_bits(DIRECTION_AT, DIRECTION_MASK, direction)?;
-        self.page.put_short(STREAK_AT, streak & 0xffff)
     }
 
     /// Frees and wipes the row in `start..end`. The topmost row goes back to the heap, any other to the free list.

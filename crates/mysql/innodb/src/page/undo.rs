@@ -4,11 +4,11 @@ use super::bytes::Page;
 use super::{CONTENT_AT, TRAILER_AT, TYPE_AT};
 use crate::error::{Result, fits};
 
-const UNDO_TYPE: usize = 2;
-const FREE_AT: usize = CONTENT_AT + 4;
-const HEADER_END: usize = CONTENT_AT + 18;
+pub(crate) const UNDO_TYPE: usize = 2;
+pub(crate) const FREE_AT: usize = CONTENT_AT + 4;
+pub(crate) const HEADER_END: usize = CONTENT_AT + 18;
 /// The segment header that follows the page header survives initialization.
-const SEGMENT_HEADER_END: usize = HEADER_END + 30;
+pub(crate) const SEGMENT_HEADER_END: usize = HEADER_END + 30;
 /// A link to no page.
 const NO_LINK: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0, 0];
 
@@ -19,7 +19,7 @@ pub(super) fn create(page: &mut Page<'_>) -> Result<()> {
     page.fill(SEGMENT_HEADER_END, TRAILER_AT - SEGMENT_HEADER_END, &[0])
 }
 
-pub(super) fn append(page: &mut Page<'_>, record: &[u8]) -> Result<()> {
+pub(crate) fn append(page: &mut Page<'_>, record: &[u8]) -> Result<()> {
     let start = page.short(FREE_AT)?;
     let end = start + record.len() + 4;
     fits(start >= HEADER_END && end <= TRAILER_AT, "the undo page has no room")?;
