@@ -62,7 +62,7 @@ pub fn installed_engines(control: &Client) -> Result<Vec<EngineVersion>, registr
     let mut all: Vec<_> = control.hosts()?.into_iter().flat_map(|host| host.host.engines).collect();
     all.sort_by_key(|engine| {
         let numbers = engine.version.split('.').map(|number| number.parse::<u32>().ok());
-        (engine.name.clone(), numbers.collect::<Vec<_>>())
+        (engine.name.clone(), engine.profile().needs_version, numbers.collect::<Vec<_>>())
     });
     all.dedup();
     Ok(all)

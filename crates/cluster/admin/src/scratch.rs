@@ -177,7 +177,13 @@ impl<'a> Scratch<'a> {
             User::find("postgres")?.own(dir)?;
         }
 
-        let server = engine.profile().server;
+        let version = control.volume_with_engine(volume.id)?.engine;
+        let server = if version.name == engine.profile().name {
+            version.profile()
+        } else {
+            engine.profile()
+        }
+        .server;
         progress.say(&format!("starting {server} on the scratch volume"));
         let mut command = Command::new(&options.program);
         command.args([
@@ -190,6 +196,9 @@ impl<'a> Scratch<'a> {
             &volume.name,
         ]);
         command.args(["--port", &port.to_string(), "--cache-size=1GB"]);
+        if version.profile().needs_version {
+            command.args(["--engine-version", &version.version]);
+        }
         configure(&mut command)?;
         command.args(["--supervisor", &runtime::process::id().to_string()]).arg("--dir").arg(dir);
         if let Some(own) = tls::for_cluster(volume.cluster) {

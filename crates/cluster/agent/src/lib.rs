@@ -12,6 +12,7 @@ mod machine;
 mod password;
 #[doc(hidden)]
 pub mod pod;
+mod sha_crypt;
 mod supervisor;
 mod threads;
 

@@ -26,12 +26,15 @@ pub fn master_user(
     Ok(MasterUser { name: name.to_owned(), verifier: password_verifier(engine, password) })
 }
 
-/// The verifier for a [`MasterUser`]: SCRAM-SHA-256 with a new salt for PostgreSQL, and the hash of
-/// `mysql_native_password` for MySQL.
+/// The verifier for a [`MasterUser`]: SCRAM-SHA-256 with a new salt for PostgreSQL, the hash of
+/// `mysql_native_password` for MariaDB, and that of `caching_sha2_password` with a new salt for MySQL.
 #[must_use]
 pub fn password_verifier(engine: &EngineVersion, password: &str) -> String {
     if engine.profile().password_format == PasswordFormat::ScramSha256 {
         return postgres_protocol::password::scram_sha_256(password.as_bytes());
+    }
+    if engine.profile().password_format == PasswordFormat::Sha256Crypt {
+        return crate::sha_crypt::with_new_salt(password.as_bytes());
     }
     let once = digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes());
     let twice = digest(&SHA1_FOR_LEGACY_USE_ONLY, once.as_ref());

@@ -28,7 +28,9 @@ impl EngineVersion {
     /// Its names, defaults and capabilities. An engine that this release does not know gets PostgreSQL's.
     #[must_use]
     pub fn profile(&self) -> &'static EngineProfile {
-        EngineProfile::named(&self.name).unwrap_or(&EngineProfile::POSTGRESQL)
+        EngineProfile::named(&self.name)
+            .unwrap_or(&EngineProfile::POSTGRESQL)
+            .of_version(&self.version)
     }
 
     /// The port on which the engine usually listens.

@@ -12,6 +12,9 @@ pub enum PasswordFormat {
     ScramSha256,
     /// The SHA-1 of the password's SHA-1, in hexadecimal after an asterisk.
     DoubleSha1,
+    /// What `caching_sha2_password` stores: 5,000 rounds of SHA-crypt.
+    #[doc(hidden)]
+    Sha256Crypt,
 }
 
 /// One row of the table.
@@ -26,6 +29,9 @@ pub struct EngineProfile {
     pub title: &'static str,
     /// The database server's name in messages.
     pub server: &'static str,
+    /// What its name gives, for the help.
+    #[doc(hidden)]
+    pub summary: &'static str,
     /// What precedes a version in messages.
     pub(crate) version_prefix: &'static str,
     /// The usual port.
@@ -65,6 +71,9 @@ pub struct EngineProfile {
     pub class_defaults: &'static [(&'static str, &'static str)],
     /// Aurora's major versions that stand for the newest installed one, because the server numbers its own otherwise.
     pub aurora_versions: &'static [&'static str],
+    /// Whether this server is used only when its version is asked for, and never by default.
+    #[doc(hidden)]
+    pub needs_version: bool,
 }
 
 impl EngineProfile {
@@ -74,6 +83,7 @@ impl EngineProfile {
         aliases: &["postgres", "aurora-postgresql"],
         title: "PostgreSQL",
         server: "PostgreSQL",
+        summary: "PostgreSQL",
         version_prefix: "PostgreSQL",
         port: 5432,
         superuser: "postgres",
@@ -107,6 +117,7 @@ impl EngineProfile {
             ("shared_buffers", "{DBInstanceClassMemory/16384}"),
         ],
         aurora_versions: &[],
+        needs_version: false,
     };
 
     /// The MySQL edition.
@@ -115,6 +126,7 @@ impl EngineProfile {
         aliases: &["mariadb", "aurora-mysql"],
         title: "MySQL",
         server: "MariaDB",
+        summary: "MariaDB, or MySQL itself with --engine-version 8.4 or 9.7",
         version_prefix: "mysql",
         port: 3306,
         superuser: "root",
@@ -145,7 +157,28 @@ impl EngineProfile {
             ("max_connections", "LEAST({DBInstanceClassMemory/12582880},5000)"),
         ],
         aurora_versions: &["5.7", "8.0"],
+        needs_version: false,
     };
+
+    /// The same edition with MySQL itself in place of MariaDB.
+    const MYSQL_9: EngineProfile = EngineProfile {
+        server: "MySQL",
+        password_format: PasswordFormat::Sha256Crypt,
+        aurora_versions: &[],
+        needs_version: true,
+        ..EngineProfile::MYSQL
+    };
+    const MYSQL_8: EngineProfile =
+        EngineProfile { aurora_versions: &["8.4"], ..EngineProfile::MYSQL_9 };
+
+    /// The profile of one of this engine's versions.
+    pub(crate) fn of_version(&'static self, version: &str) -> &'static EngineProfile {
+        match (self.name, version) {
+            ("mysql", "8.4") => &EngineProfile::MYSQL_8,
+            ("mysql", "9.7") => &EngineProfile::MYSQL_9,
+            _ => self,
+        }
+    }
 
     /// The engine with this name or alias, in any case.
     #[must_use]

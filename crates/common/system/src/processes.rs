@@ -175,7 +175,7 @@ fn stat(pid: u32) -> Option<Stat> {
 }
 
 /// Programs that work in an instance's directory on our behalf.
-pub const INSTANCE_PROGRAMS: &[&str] = &["sixfold", "postgres", "initdb", "mariadbd"];
+pub const INSTANCE_PROGRAMS: &[&str] = &["sixfold", "postgres", "initdb", "mariadbd", "mysqld"];
 
 /// Every living process but this one that runs one of `programs` with its working directory at or
 /// below `dir`. An operator's shell or editor there is not one of them.

@@ -37,7 +37,7 @@ impl Engine for InnoDb {
     }
 
     fn supported_versions(&self) -> Vec<(String, String)> {
-        ["10.11", "11.8"].map(|series| ("mysql".to_owned(), series.to_owned())).into()
+        ["10.11", "11.8", "8.4", "9.7"].map(|series| ("mysql".to_owned(), series.to_owned())).into()
     }
 
     fn describe(&self, key: &PageKey) -> String {

@@ -24,6 +24,7 @@ const EXTENT: u8 = 0x62;
 const FILE: u8 = 0x63;
 const CHUNK: u8 = 0x64;
 const ACTIVITY: u8 = 0x65;
+const COUNTERS: u8 = 0x66;
 const PAGE: u8 = 0x68;
 
 /// A decoded key. All but [`Key::Page`] are stored in group 0.
@@ -116,4 +117,18 @@ pub fn activity() -> PageKey {
 #[must_use]
 pub fn chunks() -> Range<PageKey> {
     raw(CHUNK, 0, 0)..raw(CHUNK + 1, 0, 0)
+}
+
+/// The key of a MySQL table's counters, as mini-transactions (rule I8).
+#[doc(hidden)]
+#[must_use]
+pub fn counters(table: u64) -> PageKey {
+    raw(COUNTERS, table, 0)
+}
+
+/// Those of all tables.
+#[doc(hidden)]
+#[must_use]
+pub fn all_counters() -> Range<PageKey> {
+    raw(COUNTERS, 0, 0)..raw(COUNTERS + 1, 0, 0)
 }

@@ -7,6 +7,7 @@
 pub mod body;
 mod engine;
 mod error;
+mod flavor;
 pub mod keys;
 pub mod log;
 #[doc(hidden)]
@@ -15,3 +16,5 @@ pub mod page;
 
 pub use engine::InnoDb;
 pub use error::Error;
+#[doc(hidden)]
+pub use flavor::Flavor;

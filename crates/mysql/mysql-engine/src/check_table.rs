@@ -1,4 +1,4 @@
-//! Checks every table of a restored MySQL volume with MariaDB's `CHECK TABLE`.
+//! Checks every table of a restored MySQL volume with the server's `CHECK TABLE`.
 
 use anyhow::{Context as _, bail};
 use backup::restore::Report;
@@ -7,7 +7,7 @@ use engine::{ScratchServer, TableChecker, TableCounts};
 pub(crate) const CHECKER: TableChecker = TableChecker {
     name: "CHECK TABLE",
     json_field: "check_table",
-    options: &["--engine=mysql", "--set=extra_port=0", "--set=innodb_buffer_pool_size=512M"],
+    options: &["--engine=mysql", "--set=loose_extra_port=0", "--set=innodb_buffer_pool_size=512M"],
 };
 
 /// A table that cannot be opened has no engine. The log tables are CSV files.
@@ -21,7 +21,7 @@ pub(crate) fn check(
     scratch: &ScratchServer<'_>,
     report: Report<'_>,
 ) -> anyhow::Result<TableCounts> {
-    let mut session = mysql::connect(scratch.dir).context("cannot log in to MariaDB")?;
+    let mut session = mysql::connect(scratch.dir).context("cannot log in to the server")?;
     let tables = session.query(&format!("SET NAMES utf8mb4; {TABLES}"))?.rows;
     let databases = tables.chunk_by(|table, next| table.first() == next.first()).count() as u64;
     let mut counts = TableCounts::default();

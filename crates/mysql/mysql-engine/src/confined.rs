@@ -14,7 +14,9 @@ const TEXTS: &[&str] = &[
     "collation_server",
     "default_storage_engine",
     "default_time_zone",
+    "enforce_gtid_consistency",
     "event_scheduler",
+    "gtid_mode",
     "innodb_default_row_format",
     "innodb_stats_method",
     "lc_time_names",
@@ -29,6 +31,7 @@ const TEXTS: &[&str] = &[
 /// Numbers and switches with one of these words in their names open ports, load code or change the use of files.
 const UNSAFE_WORDS: &[&str] = &[
     "bootstrap",
+    "admin",
     "core",
     "debug",
     "des",
@@ -37,6 +40,7 @@ const UNSAFE_WORDS: &[&str] = &[
     "grant",
     "infile",
     "plugin",
+    "persist",
     "port",
     "secure",
     "symbolic",

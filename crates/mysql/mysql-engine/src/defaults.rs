@@ -1,19 +1,24 @@
-//! What MariaDB's help says: its options' defaults, and whether it would start with given values.
+//! What the server's help says: its options' defaults, and whether it would start with given values.
 
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context as _, ensure};
 use engine::DefaultParameter;
-use mysql::settings::{check, is_for_server, layers};
+use innodb::Flavor;
+use mysql::settings::{check_for, is_for_server, layers};
 use registry::Parameters;
 
 pub(crate) fn help(series: &str, options: &[String]) -> anyhow::Result<Output> {
+    run(series, options, &["--verbose", "--help"])
+}
+
+fn run(series: &str, options: &[String], action: &[&str]) -> anyhow::Result<Output> {
     let server = mysql::programs::of_series(series)?.server;
     let mut command = Command::new(&server);
     mysql::pass_options(&mut command, options).context("cannot create an option file")?;
     command.args(["--datadir=/nonexistent", "--skip-grant-tables"]);
     command.args(server.ancestors().nth(2).map(|base| format!("--basedir={}", base.display())));
-    command.args(["--verbose", "--help"]).stdin(Stdio::null());
+    command.args(action).stdin(Stdio::null());
     command.output().with_context(|| format!("cannot run {}", server.display()))
 }
 
@@ -48,15 +53,22 @@ pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
             if may_be_unknown && find(name).is_none() { "loose-" } else { "" }
         )
     };
-    let output = help(series, &Vec::from_iter(given.iter().map(option)))?;
+    // MySQL's help does not look at unknown options.
+    let action: &[&str] = match Flavor::of_version(series) {
+        Flavor::Mariadb => &["--verbose", "--help"],
+        Flavor::Mysql => &["--validate-config", "--secure-file-priv=NULL"],
+    };
+    let output = run(series, &Vec::from_iter(given.iter().map(option)), action)?;
     let said = String::from_utf8_lossy(&output.stderr);
-    let reason = said
-        .lines()
-        .filter(|line| line.contains("[ERROR]"))
-        .find_map(|line| line.split_once("mariadbd: "));
+    let reason = said.lines().filter(|line| line.contains("[ERROR]")).find_map(|line| {
+        ["mariadbd: ", "mysqld: ", "[Server] "]
+            .into_iter()
+            .find_map(|before| line.split_once(before))
+    });
     ensure!(
         output.status.success(),
-        "MariaDB {series} would not start: {:.300}",
+        "{} {series} would not start: {:.300}",
+        mysql::programs::of_series(series)?.name(),
         reason.map_or(&*said, |(_, why)| why)
     );
     Ok(())
@@ -66,7 +78,7 @@ pub(crate) fn list(series: &str) -> anyhow::Result<Vec<DefaultParameter>> {
     let output = help(series, &[])?;
     let (help, [defaults, _, fixed]) =
         (String::from_utf8_lossy(&output.stdout), layers(series, std::iter::empty()));
-    let (_, table) = help.split_once("-----\n").context("MariaDB did not list its options")?;
+    let (_, table) = help.split_once("-----\n").context("the server did not list its options")?;
     let describe = |line: &str| {
         let (name, value) = line.split_once(' ').unwrap_or((line, ""));
         let name = name.replace('-', "_");
@@ -81,7 +93,7 @@ pub(crate) fn list(series: &str) -> anyhow::Result<Vec<DefaultParameter>> {
         };
         let own = find(&fixed).or(find(&defaults));
         let value = own.clone().unwrap_or(value.trim().replace("(No default value)", ""));
-        let is_modifiable = find(&fixed).is_none() && check(&name, &value).is_ok();
+        let is_modifiable = find(&fixed).is_none() && check_for(series, &name, &value).is_ok();
         DefaultParameter {
             name,
             value,
@@ -111,7 +123,7 @@ mod tests {
                 try_out(found.series(), &[(name.into(), value.into())].into())
             };
             for (name, value) in
-                [("gtid_mode", "ON"), ("max_connections", "lots"), ("sql_mode", "x")]
+                [("no_such_name", "ON"), ("max_connections", "lots"), ("sql_mode", "x")]
             {
                 assert!(
                     one(name, value).is_err_and(|error| error.to_string().contains(name)),

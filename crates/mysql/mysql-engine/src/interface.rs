@@ -1,4 +1,4 @@
-//! `Engine` for MariaDB.
+//! `Engine` for MariaDB and MySQL.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -47,10 +47,11 @@ impl Engine for Mariadb {
 
     fn releases(&self) -> Vec<(String, String)> {
         // Release 0.2.0 reports its one series without a number.
-        let name = |series| {
-            if series == "10.11" { "mariadb".to_owned() } else { format!("mariadb {series}") }
+        let name = |found: &mysql::programs::Programs| match found.series() {
+            "10.11" => "mariadb".to_owned(),
+            series => format!("{} {series}", found.name().to_lowercase()),
         };
-        programs::installed().map(|found| (name(found.series()), found.release())).collect()
+        programs::installed().map(|found| (name(&found), found.release())).collect()
     }
 
     fn lacks(&self, version: &EngineVersion, requirements: &[Requirement]) -> Vec<Lack> {
@@ -59,7 +60,9 @@ impl Engine for Mariadb {
     }
 
     fn check_parameters(&self, engine: &EngineVersion, all: &Parameters) -> Result<ParameterCheck> {
-        all.iter().try_for_each(|(name, value)| mysql::settings::check(name, value))?;
+        all.iter().try_for_each(|(name, value)| {
+            mysql::settings::check_for(&engine.version, name, value)
+        })?;
         if mysql::programs::of_series(&engine.version).is_ok() {
             defaults::try_out(&engine.version, all)?;
         }
@@ -71,7 +74,7 @@ impl Engine for Mariadb {
             mysql::settings::keeps_binlog(
                 parameters.iter().map(|(name, value)| (&**name, &**value))
             ),
-            "a cluster with log_bin=OFF can have only one instance, because MariaDB's replicas replay the binary log; \
+            "a cluster with log_bin=OFF can have only one instance, because replicas replay the binary log; \
              remove the other instances, or do without that parameter (--unset, and a reboot of the writer)"
         );
         Ok(())
@@ -109,10 +112,8 @@ impl Engine for Mariadb {
         {
             all.extend(values.iter().map(|(name, value)| Setting::new(name, Some(value), origin)));
         }
-        let mut notes = vec![
-            "For MariaDB, values from SET GLOBAL and from --set of `compute` are not shown."
-                .to_owned(),
-        ];
+        let mut notes =
+            vec!["Values from SET GLOBAL and from --set of `compute` are not shown.".to_owned()];
         let instances = of.cluster.iter().flat_map(|status| &status.instances);
         notes.extend(instances.filter(|instance| instance.pending_reboot).map(|instance| {
             format!("Instance {} runs with earlier parameters until it is rebooted.", instance.name)
@@ -142,15 +143,8 @@ impl Engine for Mariadb {
     }
 
     fn log_in(&self, version: &EngineVersion, login: &Login) -> Result<()> {
-        let mut client = mysql::programs::of_series(&version.version)?.tool("mariadb")?;
-        client.args([
-            "--no-defaults",
-            "--protocol=tcp",
-            "--ssl",
-            "--ssl-verify-server-cert=0",
-            "--local-infile=0",
-            "--default-character-set=utf8mb4",
-        ]);
+        let mut client = mysql::programs::of_series(&version.version)?.client()?;
+        client.args(["--protocol=tcp", "--local-infile=0", "--default-character-set=utf8mb4"]);
         client.args([
             format!("--host={}", login.address.ip()),
             format!("--port={}", login.address.port()),
@@ -165,7 +159,7 @@ impl Engine for Mariadb {
         managed::set_up(place, master, database)
     }
 
-    /// MariaDB would forget `SET GLOBAL` when its daemon restarts it, so its parameters wait for a reboot.
+    /// The server would forget `SET GLOBAL` when its daemon restarts it, so its parameters wait for a reboot.
     fn reload(&self, _: &Instance, _: &Place, changed: &[String]) -> Result<bool> {
         Ok(changed.is_empty())
     }

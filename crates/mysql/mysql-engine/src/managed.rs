@@ -5,7 +5,6 @@ use std::process::Command;
 
 use agent::Instance;
 use engine::{CERTIFICATE_FILE, KEY_FILE, Place};
-use mywire::quote;
 use registry::MasterUser;
 
 /// A new database gets its master user at once, so that it never has an account without a password.
@@ -39,10 +38,10 @@ pub(crate) fn use_certificate(instance: &Instance, place: &Place, command: &mut 
     }
 }
 
-/// `LOCAL` keeps the statement out of the binary log.
 pub(crate) fn reload_certificate(place: &Place) -> anyhow::Result<()> {
-    place.connect(|| Ok(mysql::connect(&place.dir)?))?.query("FLUSH LOCAL SSL")?;
-    Ok(())
+    mysql::administration::reload_certificate(
+        &mut place.connect(|| Ok(mysql::connect(&place.dir)?))?,
+    )
 }
 
 pub(crate) fn set_up(
@@ -51,15 +50,7 @@ pub(crate) fn set_up(
     database: Option<&str>,
 ) -> anyhow::Result<()> {
     let mut session = place.connect(|| Ok(mysql::connect(&place.dir)?))?;
-    let name = quote(&master.name);
-    for host in ["localhost", "%"] {
-        // A dump of accounts grants PROXY, as the administrator of a stock server may.
-        session.query(&format!(
-            "INSERT IGNORE INTO mysql.proxies_priv (User, Host, With_grant) VALUES ({name}, '{host}', 1); {}; \
-             GRANT ALL ON *.* TO {name}@'{host}' WITH GRANT OPTION",
-            mysql::define_account(&master.name, host, &master.verifier)
-        ))?;
-    }
+    mysql::administration::define_administrator(&mut session, &master.name, &master.verifier)?;
     if let Some(database) = database {
         session
             .query(&format!("CREATE DATABASE IF NOT EXISTS {}", mywire::identifier(database)))?;

@@ -1,4 +1,4 @@
-//! `Migration` for MariaDB.
+//! `Migration` for MariaDB and MySQL.
 
 use std::path::Path;
 
@@ -50,18 +50,17 @@ impl Migration for Migrator {
             report,
         )?;
         let position = mysql::export::recover(export.dir, &programs, export.user, report)?;
-        let replication = match &*position {
-            "" => "It has no GTID position, because the writer's binary log is off or empty."
-                .to_owned(),
-            position => {
-                format!("Its gtid_slave_pos is '{position}', so it can replicate from the writer.")
-            }
-        };
-        Ok((bytes, format!("It has no option file. {replication}")))
+        Ok((bytes, mysql::export::advice(export.dir, &programs, &position)))
     }
 
     fn check_upgrade(&self, from: &EngineVersion, to: &EngineVersion) -> Result<()> {
         let (from, to) = (&from.version, &to.version);
+        ensure!(
+            [from, to]
+                .iter()
+                .all(|version| innodb::Flavor::of_version(version) == innodb::Flavor::Mariadb),
+            "only MariaDB can be upgraded, and only to MariaDB; from {from} to {to}, load a dump into a new cluster"
+        );
         of_series(to)?.tool("mariadb-check")?;
         ensure!(from != to, "it already runs MariaDB {to}");
         ensure!(

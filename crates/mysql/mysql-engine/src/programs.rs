@@ -1,23 +1,23 @@
-//! Where MariaDB and its preload library are, and what a new MySQL database begins with.
+//! Where the server and its preload library are, and what a new MySQL database begins with.
 
 use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
 use engine::library::Library;
 use engine::{Launch, LaunchOptions};
-use mysql::programs::{Programs, of_series, preferred, supported};
+use mysql::programs::{Programs, all_series, of_series, preferred};
 
 const LIBRARY: Library = Library { package: "sixfold-mysql-shim", variable: "SIXFOLD_MYSQL_SHIM" };
 
 /// An installation of each series that this host has.
 pub(crate) fn installed() -> impl Iterator<Item = Programs> {
-    supported().filter_map(|series| of_series(series).ok())
+    all_series().filter_map(|series| of_series(series).ok())
 }
 
 /// Checks the options, the installation and the environment.
 pub(crate) fn prepare(given: &LaunchOptions) -> anyhow::Result<Launch> {
     for (name, value) in &given.parameters {
-        mysql::settings::check(name, value)?;
+        mysql::settings::check_for(given.version.as_deref().unwrap_or_default(), name, value)?;
     }
     if given.locale.is_some() || given.encoding.is_some() || given.icu_locale.is_some() {
         bail!(
@@ -36,10 +36,11 @@ pub(crate) fn prepare(given: &LaunchOptions) -> anyhow::Result<Launch> {
     let mut options =
         mysql::Options::new(given.version.as_deref().map_or_else(preferred, of_series)?);
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let password = variable("SIXFOLD_MYSQL_PASSWORD").map(|text| mywire::password_hash(&text));
+    let password = variable("SIXFOLD_MYSQL_PASSWORD")
+        .map(|text| agent::password_verifier(&options.programs.engine(), &text));
     options.account.password_hash = variable("SIXFOLD_MYSQL_PASSWORD_HASH").or(password);
     options.account.user = variable("SIXFOLD_MYSQL_USER");
     options.account.database = variable("SIXFOLD_MYSQL_DATABASE");
-    options.account.check()?;
+    options.account.check_for(options.programs.series())?;
     Ok(Launch::new(PathBuf::new(), LIBRARY.find(None)?, move |config| mysql::run(config, &options)))
 }

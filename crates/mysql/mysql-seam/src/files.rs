@@ -1,12 +1,60 @@
 //! Which names in a data directory mean something to the server. Pure.
 
+use innodb::Flavor;
+
 /// Where MariaDB 11.8 buffers large transactions. It is cleared at every start.
 pub const SCRATCH: &[u8] = b"#binlog_cache_files";
 
-const TOP_LEVEL: &str = "aria_log binlog. ddl_recovery ib_ ibdata ibtmp relay. tc.log undo0";
-const TOP_LEVEL_ENDINGS: &str = ".index .info";
+const TOP_LEVEL: &str =
+    "aria_log binlog. ddl_recovery ib_ ibdata ibtmp relay. tc.log undo0 undo_ #ib_ #clone";
+const TOP_LEVEL_ENDINGS: &str = ".index .info .cnf .pem";
 const ENDINGS: &str =
-    ".CSM .CSN .CSV .frm .ibd .isl .MAD .MAI .MYD .MYI .opt .par .TMD .TMM .TRG .TRN";
+    ".CSM .CSN .CSV .frm .ibd .isl .MAD .MAI .MYD .MYI .opt .par .sdi .TMD .TMM .TRG .TRN";
+
+/// What a path in the data directory is to the volume.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// MariaDB's log, a ring that never changes its name or size.
+    RingLog,
+    /// One of MySQL's log files, which it creates, renames and deletes as it goes.
+    LogSegment,
+    /// A tablespace, which travels as redo.
+    Space,
+    /// The data directory itself, a folder for what is not in the volume, or a note that the server writes at every start.
+    Local,
+    Temporary,
+    /// Any other file or directory. It travels as events.
+    Carried,
+    /// It must not be created.
+    Refused,
+}
+
+/// The role of a path, without a slash at its end.
+#[doc(hidden)]
+#[must_use]
+pub fn role(flavor: Flavor, path: &[u8]) -> Role {
+    let is_in = |folder: &str| {
+        path.strip_prefix(folder.as_bytes()).is_some_and(|rest| rest.starts_with(b"/"))
+    };
+    match (flavor, path) {
+        (_, b"" | SCRATCH) => Role::Local,
+        (_, b"ibtmp1") => Role::Temporary,
+        (_, b"ibdata1") => Role::Space,
+        (Flavor::Mariadb, b"ib_logfile0") => Role::RingLog,
+        (Flavor::Mariadb, b"ib_logfile101") => Role::Refused,
+        (Flavor::Mariadb, _) if path.starts_with(SCRATCH) => Role::Temporary,
+        (Flavor::Mysql, b"#innodb_redo" | b"#innodb_temp" | b"mysql_upgrade_history") => {
+            Role::Local
+        }
+        (Flavor::Mysql, b"undo_001" | b"undo_002") => Role::Space,
+        (Flavor::Mysql, _) if is_in("#innodb_redo") => Role::LogSegment,
+        (Flavor::Mysql, _) if is_in("#innodb_temp") => Role::Temporary,
+        (Flavor::Mysql, _) if path.ends_with(b".ibu") => Role::Space,
+        _ if path.ends_with(b".ibd") => Role::Space,
+        _ => Role::Carried,
+    }
+}
 
 /// Whether the server could take the file at this path for a part of the database.
 #[must_use]
@@ -35,6 +83,21 @@ pub fn is_reserved_database(name: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_its_role_only_for_its_own_server() {
+        let roles = |path: &str| {
+            [Flavor::Mariadb, Flavor::Mysql].map(|flavor| role(flavor, path.as_bytes()))
+        };
+        assert_eq!(roles("shop/t.ibd"), [Role::Space; 2]);
+        assert_eq!(roles("undo_001"), [Role::Carried, Role::Space]);
+        assert_eq!(roles("undo_1_trunc.log"), [Role::Carried; 2]);
+        assert_eq!(roles("ib_logfile0"), [Role::RingLog, Role::Carried]);
+        assert_eq!(roles("#innodb_redo/#ib_redo7_tmp"), [Role::Carried, Role::LogSegment]);
+        assert_eq!(roles("#innodb_temp/temp_1.ibt"), [Role::Carried, Role::Temporary]);
+    }
+
     #[test]
     fn exports_and_logs_may_have_ordinary_names() {
         for name in ["shop/export.csv", "slow.log", "shop/binlog.txt", "mysql_upgrade_info"] {

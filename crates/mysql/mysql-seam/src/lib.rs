@@ -10,6 +10,8 @@ mod board;
 pub mod checksums;
 pub mod files;
 #[doc(hidden)]
+pub mod images;
+#[doc(hidden)]
 pub mod inventory;
 mod messages;
 mod note;

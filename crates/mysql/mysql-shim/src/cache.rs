@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ffi::c_int;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use eviction::Clock;
@@ -149,16 +149,13 @@ impl Cache {
         None
     }
 
+    /// On a writer, storage has the pages or is getting them.
     pub fn write(&self, fd: c_int, space: &Arc<Space>, from: &[u8], at: u64) {
-        if !at.is_multiple_of(PAGE) {
-            fatal("the server wrote into the middle of a page");
-        }
         for (bytes, number) in from.chunks(PAGE_BYTES).zip((at / PAGE) as u32..) {
             let _guard = self.lock_page(space, number);
             if self.is_replica {
                 self.write_private(fd, space, number, bytes);
             } else if self.compares_writes {
-                self.compare(space, number, bytes);
                 self.uncache(fd, space, number);
             } else {
                 self.keep(fd, space, number, bytes);
@@ -241,28 +238,10 @@ impl Cache {
         punch(fd, number);
     }
 
-    fn compare(&self, space: &Space, number: u32, written: &[u8]) {
-        let mut stored = vec![0; PAGE_BYTES];
-        if page::is_blank(written) || page::is_compressed(written) {
-            return;
-        }
-        let exists = self.fetch(space, number, &mut stored);
-        let Some(at) = written.iter().zip(&stored).position(|(ours, theirs)| ours != theirs) else {
-            return;
-        };
-        // The log drops a tablespace before the server has finished writing to it.
-        if exists || self.fetch(space, 0, &mut vec![0; PAGE_BYTES]) {
-            let (id, ours, theirs) = (space.id, page::lsn(written), page::lsn(&stored));
-            fatal(&format!(
-                "page {number} of tablespace {id:?} differs from storage at byte {at} (LSN {ours} \
-                 here, {theirs} there)"
-            ));
-        }
-    }
-
     /// Fills `into` with pages from storage; returns whether any exists. Waits for as long as storage is away.
-    fn fetch(&self, space: &Space, first: u32, into: &mut [u8]) -> bool {
-        let Some(space) = space.id else {
+    pub fn fetch(&self, space: &Space, first: u32, into: &mut [u8]) -> bool {
+        self.board.wait_durable(space.last_image.load(SeqCst));
+        let Some(space) = space.id() else {
             into.fill(0);
             return false;
         };
@@ -279,7 +258,7 @@ impl Cache {
     pub fn list(&self) -> Vec<CachedSpace> {
         let spaces: Vec<_> = lock(&self.spaces).values().cloned().collect();
         let list = |space: Arc<Space>| {
-            let (id, cached) = (space.id?, lock(&space.pages));
+            let (id, cached) = (space.id()?, lock(&space.pages));
             let evictable = cached.evictable.iter().map(|(number, page)| (number, &page.checksum));
             let all = evictable.chain(&cached.private).chain(&cached.laid_out);
             let mut pages: Vec<_> = all.map(|(number, checksum)| (*number, *checksum)).collect();
@@ -292,7 +271,7 @@ impl Cache {
 
     /// Caches the pages that the server before this one had, as of this one's pin (rule M21).
     pub fn take_over(&self) {
-        let by_id = |space: &Arc<Space>| Some((space.id?, Arc::clone(space)));
+        let by_id = |space: &Arc<Space>| Some((space.id()?, Arc::clone(space)));
         let spaces: HashMap<_, _> = lock(&self.spaces).values().filter_map(by_id).collect();
         let (mut name, mut bytes) = ([[0; 4]; 3], vec![0; PAGE_BYTES]);
         self.requests.ask(PageRequest::CARRY, |socket| {

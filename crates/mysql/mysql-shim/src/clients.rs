@@ -11,12 +11,12 @@ use libc::{size_t, sockaddr, sockaddr_in, socklen_t, ssize_t, syscall};
 
 use crate::descriptors::{self, Client, Kind};
 use crate::handoff;
-use crate::sessions::{self, drain, generated};
+use crate::sessions::drain;
 use crate::shim::{self, Shim};
 use crate::support::{Outcome, outcome, to_c};
 
 pub fn hold_reply(shim: &Shim, fd: c_int) {
-    shim.stream.sync_own();
+    shim.stream.sync_own((shim.dialect.relies_on_deferred_sync)());
     shim.board.wait_for_lease();
     drain::before_reply(shim, fd);
 }
@@ -32,7 +32,7 @@ unsafe fn reply(fd: c_int, from: *const c_void, length: size_t, flags: c_int) ->
 unsafe fn receive(fd: c_int, into: *mut c_void, length: size_t, flags: c_int) -> ssize_t {
     if let Some((shim, Kind::Client(client))) = descriptors::get(fd) {
         if !client.has_spoken.load(Relaxed) {
-            generated::wait_until_learned();
+            (shim.dialect.before_login)();
             if let Err(errno) = handoff::before_login(fd, &client, flags) {
                 return to_c(Err(errno));
             }
@@ -53,7 +53,7 @@ unsafe fn bind_any(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_
             && matches!((*address).sa_family.into(), libc::AF_INET | libc::AF_INET6);
         if let Some(shim) = shim::get().filter(|_| is_ip) {
             if u16::from_be((*address.cast::<sockaddr_in>()).sin_port) == shim.port {
-                INSTALLED.call_once(|| sessions::install(shim));
+                INSTALLED.call_once(|| (shim.dialect.install)(shim));
                 if let Some(clients) = shim.clients {
                     return to_c(replace_listener(fd, clients));
                 }
@@ -119,7 +119,13 @@ unsafe fn admit(fd: c_int, address: *mut sockaddr, length: *mut socklen_t, flags
     to_c(accepted)
 }
 
+unsafe fn admit_plainly(fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { admit(fd, address, length, 0) }
+}
+
 export! {
+    fn accept (fd: c_int, address: *mut sockaddr, length: *mut socklen_t) -> c_int = admit_plainly;
     fn send (fd: c_int, from: *const c_void, length: size_t, flags: c_int) -> ssize_t = reply;
     fn recv (fd: c_int, into: *mut c_void, length: size_t, flags: c_int) -> ssize_t = receive;
     fn bind (fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int = bind_any;

@@ -12,6 +12,7 @@ use crate::space::Space;
 #[derive(Clone)]
 pub enum Kind {
     Log,
+    LogSegment,
     Space(Arc<Space>),
     /// A file whose changes are events.
     Carried(Content, Opened),

@@ -2,9 +2,7 @@
 
 use std::ffi::{c_int, c_void};
 use std::slice;
-use std::sync::atomic::Ordering::Relaxed;
 
-use innodb::page::{self, PAGE_BYTES};
 use interpose::{export, raw};
 use ipc::sys;
 use libc::{off_t, size_t, ssize_t, syscall};
@@ -12,7 +10,7 @@ use mysql_seam::Event;
 
 use crate::checked::Opened;
 use crate::descriptors::{self, Content, Kind};
-use crate::sessions::phase::{self, Phase};
+use crate::pages;
 use crate::sessions::{drain, notes, refusals};
 use crate::shim::Shim;
 use crate::support::{Outcome, is_full, lock, outcome, to_c};
@@ -32,13 +30,28 @@ unsafe fn pread_any(fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssiz
             Some((shim, Kind::Carried(_, opened) | Kind::Checked(opened))) => {
                 Ok(opened.file.read(shim, fd, buffer(), offset) as i64)
             }
-            Some((shim, Kind::Log)) => Ok(read_log(shim, buffer(), offset) as i64),
+            Some((shim, Kind::Log | Kind::LogSegment)) => {
+                Ok(read_log(shim, buffer(), offset) as i64)
+            }
             _ => outcome(raw::pread(fd, into, length, at)),
         }
     })
 }
 
-/// The log's file never changes, so it is not read at all.
+/// What a fortified build calls when it knows the size of the buffer.
+unsafe fn pread_checked(
+    fd: c_int,
+    into: *mut u8,
+    length: size_t,
+    at: off_t,
+    room: size_t,
+) -> ssize_t {
+    assert!(length <= room, "a read is larger than its buffer");
+    // SAFETY: the caller's promises are passed on.
+    unsafe { pread_any(fd, into, length, at) }
+}
+
+/// The server reads only the log that it starts on, and that comes from memory.
 fn read_log(shim: &Shim, into: &mut [u8], at: u64) -> usize {
     let length = shim.setup.log_bytes.saturating_sub(at).min(into.len() as u64) as usize;
     let start = shim.fresh_log.get(at as usize..).unwrap_or_default();
@@ -63,24 +76,19 @@ unsafe fn read_any(fd: c_int, into: *mut u8, length: size_t) -> ssize_t {
     }
 }
 
-unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t {
+pub unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t {
     let offset = at.cast_unsigned();
     // SAFETY: the caller's promise about `from`; only InnoDB's log writer writes to the log.
     to_c(unsafe {
         match descriptors::get(fd).filter(|_| length > 0 && at >= 0) {
-            Some((shim, Kind::Log)) => {
+            Some((shim, Kind::Log | Kind::LogSegment)) => {
                 if !shim.setup.is_replica {
                     lock(&shim.log).write(&shim.stream, from, length, offset);
                 }
                 Ok(length as i64)
             }
             Some((shim, Kind::Space(space))) => {
-                let pages = slice::from_raw_parts(from, length);
-                // A short page is compressed.
-                let lsn = pages.chunks_exact(PAGE_BYTES).map(page::lsn).max();
-                shim.stream.sync_redo(lsn.unwrap_or(u64::MAX));
-                shim.cache.write(fd, &space, pages, offset);
-                Ok(length as i64)
+                pages::write(shim, fd, &space, slice::from_raw_parts(from, length), offset)
             }
             Some((shim, Kind::Carried(content, opened))) => shim.cache.with_room(|| {
                 carry(shim, fd, content, &opened, slice::from_raw_parts(from, length), Some(offset))
@@ -93,7 +101,7 @@ unsafe fn pwrite_any(fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssi
     })
 }
 
-unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
+pub unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
     // SAFETY: the caller's promise about `from`.
     to_c(unsafe {
         let write = || outcome(raw::write(fd, from, length));
@@ -109,7 +117,7 @@ unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
                 crate::clients::hold_reply(shim, fd);
                 write()
             }
-            Some((_, Kind::Log | Kind::Space(_))) => Err(libc::EPERM),
+            Some((_, Kind::Log | Kind::LogSegment | Kind::Space(_))) => Err(libc::EPERM),
             _ => with_room(fd, write),
         }
     })
@@ -160,11 +168,14 @@ fn sync_data(fd: c_int) -> c_int {
 /// is noticed when it is read.
 fn sync(fd: c_int, local: fn(c_int) -> c_int) -> c_int {
     match descriptors::get(fd) {
-        Some((shim, Kind::Log)) if phase::get() == Phase::Committing => {
+        Some((shim, Kind::Log | Kind::LogSegment)) if (shim.dialect.may_defer_sync)() => {
             shim.stream.sync_with_binlog()
         }
         Some((_, Kind::Checked(opened))) if opened.file.is_temporary => {}
-        Some((shim, Kind::Log | Kind::Carried(..) | Kind::Checked(_) | Kind::Local)) => {
+        Some((
+            shim,
+            Kind::Log | Kind::LogSegment | Kind::Carried(..) | Kind::Checked(_) | Kind::Local,
+        )) => {
             shim.stream.sync();
         }
         Some((_, Kind::Space(_))) => {}
@@ -187,13 +198,10 @@ fn resize(fd: c_int, length: u64) -> Outcome {
             || resize().inspect(|_| shim.stream.sender().send(Event::Resize(fd as u64, length))),
         ),
         Some((shim, Kind::Checked(opened))) => opened.file.resize(shim, fd, |_| length, resize),
-        // The system tablespace holds undo, which deleting rows needs.
-        Some((shim, Kind::Space(space)))
-            if space.id != Some(0) && shim.board.is_full.load(Relaxed) =>
-        {
-            Err(libc::ENOSPC)
+        Some((shim, Kind::Space(space))) => {
+            pages::check_growth(shim, &space)?;
+            resize().inspect(|_| shim.cache.resize(&space, length))
         }
-        Some((shim, Kind::Space(space))) => resize().inspect(|_| shim.cache.resize(&space, length)),
         Some((_, Kind::Log)) => Err(libc::EPERM),
         _ => resize(),
     }
@@ -214,9 +222,23 @@ fn allocate(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int {
         Some((_, Kind::Carried(..) | Kind::Checked(_) | Kind::Log)) if mode != 0 => {
             Err(libc::EOPNOTSUPP)
         }
+        Some((shim, Kind::Space(_))) if mode != 0 && !shim.dialect.compresses_pages => {
+            Err(libc::EOPNOTSUPP)
+        }
         Some((_, Kind::Space(_) | Kind::Carried(..) | Kind::Log)) => Ok(0),
+        Some((_, Kind::LogSegment)) => sys::resize(fd, end).map(|()| 0),
         _ => with_room(fd, allocate),
     })
+}
+
+/// Returns an errno.
+fn allocate_portably(fd: c_int, at: off_t, length: off_t) -> c_int {
+    match descriptors::get(fd) {
+        // SAFETY: no memory is involved. This library does not export that name.
+        None => unsafe { libc::posix_fallocate(fd, at, length) },
+        Some(_) if allocate(fd, 0, at, length) == 0 => 0,
+        Some(_) => sys::errno(),
+    }
 }
 
 /// Access through memory would bypass this library. The server falls back to ordinary calls.
@@ -229,7 +251,10 @@ unsafe fn map(
     at: off_t,
 ) -> *mut c_void {
     let kind = descriptors::get(fd).map(|(_, kind)| kind);
-    if matches!(kind, Some(Kind::Log | Kind::Space(_) | Kind::Carried(..) | Kind::Checked(_))) {
+    if matches!(
+        kind,
+        Some(Kind::Log | Kind::LogSegment | Kind::Space(_) | Kind::Carried(..) | Kind::Checked(_))
+    ) {
         sys::set_errno(libc::ENODEV);
         return libc::MAP_FAILED;
     }
@@ -240,6 +265,8 @@ unsafe fn map(
 
 export! {
     fn pread64 (fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t = pread_any;
+    fn __pread64_chk (fd: c_int, into: *mut u8, length: size_t, at: off_t, room: size_t) -> ssize_t = pread_checked;
+    fn posix_fallocate64 (fd: c_int, at: off_t, length: off_t) -> c_int = allocate_portably;
     fn pwrite64 (fd: c_int, from: *mut u8, length: size_t, at: off_t) -> ssize_t = pwrite_any;
     fn read (fd: c_int, into: *mut u8, length: size_t) -> ssize_t = read_any;
     fn write (fd: c_int, from: *const u8, length: size_t) -> ssize_t = write_any;

@@ -23,11 +23,11 @@ pub fn of_descriptor(fd: c_int) -> Option<u64> {
 
 fn of_path(path: &CStr) -> Option<u64> {
     let shim = shim::get()?;
-    match classify(&shim.setup, AT_FDCWD, path) {
+    match classify(shim, AT_FDCWD, path) {
         Place::Log => Some(shim.setup.log_bytes),
         Place::Space(name) => Some(lock(&shim.cache.spaces).get(&name)?.length()),
         Place::Carried(name) | Place::Temporary(name) => shim.files.get(&name)?.length(),
-        Place::Outside | Place::Local | Place::Refused => None,
+        Place::Outside | Place::LogSegment | Place::Local | Place::Refused => None,
     }
 }
 
@@ -69,6 +69,16 @@ unsafe fn status_of_path(path: *const c_char, status: *mut libc::stat) -> c_int 
     }
 }
 
+/// The volume has no symbolic links.
+unsafe fn status_of_link(path: *const c_char, status: *mut libc::stat) -> c_int {
+    // SAFETY: the caller's promises. The path is read only if the kernel has accepted it.
+    unsafe {
+        let result =
+            syscall(libc::SYS_newfstatat, AT_FDCWD, path, status, libc::AT_SYMLINK_NOFOLLOW);
+        correct(result, status, || of_path(CStr::from_ptr(path)))
+    }
+}
+
 /// What a server that was built with a C library before 2.33 calls.
 unsafe fn versioned_of_descriptor(_version: c_int, fd: c_int, status: *mut libc::stat) -> c_int {
     // SAFETY: the caller's promises are passed on.
@@ -85,7 +95,19 @@ unsafe fn versioned_of_path(
     unsafe { status_of_path(path, status) }
 }
 
+/// As above.
+unsafe fn versioned_of_link(
+    _version: c_int,
+    path: *const c_char,
+    status: *mut libc::stat,
+) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { status_of_link(path, status) }
+}
+
 export! {
+    fn lstat64 (path: *const c_char, status: *mut libc::stat) -> c_int = status_of_link;
+    fn __lxstat64 (version: c_int, path: *const c_char, status: *mut libc::stat) -> c_int = versioned_of_link;
     fn lseek64 (fd: c_int, offset: off_t, from: c_int) -> off_t = seek;
     fn fstat64 (fd: c_int, status: *mut libc::stat) -> c_int = status_of_descriptor;
     fn stat64 (path: *const c_char, status: *mut libc::stat) -> c_int = status_of_path;

@@ -46,7 +46,7 @@ pub unsafe fn check(result: c_int, at: c_int, path: *const c_char) -> c_int {
     let is_missing = result < 0 && sys::errno() == libc::ENOENT && !path.is_null();
     if let Some(shim) = shim::get().filter(|_| is_missing) {
         // SAFETY: the caller's promise.
-        match classify(&shim.setup, at, unsafe { CStr::from_ptr(path) }) {
+        match classify(shim, at, unsafe { CStr::from_ptr(path) }) {
             Place::Carried(name) => check_carried(shim, &name),
             Place::Space(name) => {
                 let spaces = lock(&shim.cache.spaces);
@@ -73,7 +73,7 @@ unsafe fn open_directory(path: *const c_char) -> *mut libc::DIR {
     const FLAGS: c_int = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NONBLOCK | libc::O_CLOEXEC;
     if let Some(shim) = shim::get().filter(|_| !path.is_null()) {
         // SAFETY: the caller's promise about `path`.
-        let names = match classify(&shim.setup, AT_FDCWD, unsafe { CStr::from_ptr(path) }) {
+        let names = match classify(shim, AT_FDCWD, unsafe { CStr::from_ptr(path) }) {
             Place::Carried(directory) => shim.files.names_in(&directory),
             Place::Local => shim.files.one_name_of_each_directory(),
             _ => Vec::new(),

@@ -25,7 +25,7 @@ use crate::support::{Outcome, fatal, lock, outcome, to_c};
 unsafe fn place(at: c_int, path: *const c_char) -> Option<(&'static Shim, Place)> {
     let shim = shim::get().filter(|_| !path.is_null())?;
     // SAFETY: the caller's promise.
-    Some((shim, classify(&shim.setup, at, unsafe { CStr::from_ptr(path) })))
+    Some((shim, classify(shim, at, unsafe { CStr::from_ptr(path) })))
 }
 
 unsafe fn open_here(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
@@ -63,7 +63,7 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
     }
     let creates = flags & libc::O_CREAT != 0;
     let writes = creates || flags & libc::O_ACCMODE != libc::O_RDONLY;
-    if is_output(flags, mode) {
+    if is_output(flags, mode == shim.dialect.export_mode) {
         return to_c(match place {
             Place::Outside => open(None),
             // The volume may have a file of this name. What is written to it now is not followed.
@@ -80,6 +80,7 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
         Place::Refused if writes => Err(libc::EPERM),
         Place::Outside | Place::Refused => open(None),
         Place::Log => open(Some(Kind::Log)),
+        Place::LogSegment => open(Some(Kind::LogSegment)),
         Place::Space(name) if creates => {
             // SAFETY: `place` has checked that it is not null.
             create_space(shim, unsafe { CStr::from_ptr(path) }, name, &open)
@@ -105,10 +106,10 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
     unsafe { crate::missing::check(result, at, path) }
 }
 
-/// Whether the server opens a text log, or the target of `INTO OUTFILE`, which alone it makes readable for everybody.
+/// Whether the server opens a text log, or the target of `INTO OUTFILE`, which alone it creates with the dialect's `export_mode`.
 /// Those stay out of the volume (rule M17).
-fn is_output(flags: c_int, mode: mode_t) -> bool {
-    let is_export = flags & libc::O_EXCL != 0 && mode == 0o644;
+fn is_output(flags: c_int, has_export_mode: bool) -> bool {
+    let is_export = flags & libc::O_EXCL != 0 && has_export_mode;
     flags & libc::O_ACCMODE == libc::O_WRONLY && (is_export || flags & libc::O_APPEND != 0)
 }
 
@@ -161,17 +162,16 @@ fn refuse_foreign() -> c_int {
     )
 }
 
-/// On a writer, only a tablespace that the log has announced may be created.
 fn create_space(
     shim: &Shim,
     as_logged: &CStr,
     name: Vec<u8>,
     open: &dyn Fn(Option<Kind>) -> Outcome,
 ) -> Outcome {
-    let id = lock(&shim.log).take_announced(as_logged.to_bytes());
-    if id.is_none() && !shim.setup.is_replica {
-        return Err(libc::EPERM);
-    }
+    let id = match shim.setup.is_replica {
+        true => None,
+        false => lock(&shim.log).new_space(as_logged.to_bytes())?,
+    };
     let mut spaces = lock(&shim.cache.spaces);
     let space = Space::new(id, paths::absolute(&shim.setup, &name));
     let opened = match spaces.contains_key(&name) {
@@ -206,7 +206,7 @@ unsafe fn remove_directory(path: *const c_char) -> c_int {
     unsafe { remove_at(AT_FDCWD, path, libc::AT_REMOVEDIR) }
 }
 
-unsafe fn remove_at(at: c_int, path: *const c_char, flags: c_int) -> c_int {
+pub unsafe fn remove_at(at: c_int, path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's promise about `path`.
     let remove = || outcome(unsafe { raw::unlinkat(at, path, flags) });
     // SAFETY: as above.
@@ -234,7 +234,8 @@ fn remove_space(shim: &Shim, name: &[u8], remove: &dyn Fn() -> Outcome) -> Outco
     *path = None;
     spaces.remove(name);
     shim.cache.forget(&space);
-    if let Some(id) = space.id {
+    if let Some(id) = space.id() {
+        lock(&shim.log).forget(id);
         shim.stream.sender().send(Event::SpaceGone(id));
     }
     Ok(0)
@@ -249,7 +250,7 @@ unsafe fn rename_any(from: *const c_char, to: *const c_char) -> c_int {
         return to_c(rename());
     };
     to_c(match (from, to) {
-        (Place::Outside, Place::Outside) => rename(),
+        (Place::Outside, Place::Outside) | (Place::LogSegment, Place::LogSegment) => rename(),
         (Place::Temporary(from), Place::Temporary(to)) => {
             rename().inspect(|_| shim.files.rename(&from, &to))
         }
@@ -319,7 +320,7 @@ fn move_space(
             shim.cache.forget(&replaced);
         }
     }
-    if let Some(id) = space.id {
+    if let Some(id) = space.id() {
         shim.stream.sender().send(Event::SpaceAt(id, moved.as_deref().unwrap_or(from)));
     }
     moved.map(|_| 0)

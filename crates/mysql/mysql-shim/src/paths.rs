@@ -5,14 +5,18 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use mysql_seam::Setup;
-use mysql_seam::files::SCRATCH;
+use mysql_seam::files::{Role, role};
+
+use crate::shim::Shim;
 
 /// A place in the file system. Paths are relative to the data directory.
 pub enum Place {
     /// Not in the data directory.
     Outside,
-    /// `ib_logfile0`.
+    /// MariaDB's `ib_logfile0`.
     Log,
+    /// One of MySQL's log files. They exist on the local disk, but only as names and lengths.
+    LogSegment,
     /// A tablespace, which travels as redo.
     Space(Vec<u8>),
     /// The data directory itself, or its folder for temporary files.
@@ -26,9 +30,9 @@ pub enum Place {
 }
 
 /// Classifies `path`, which is relative to the directory `at`.
-pub fn classify(setup: &Setup, at: c_int, path: &CStr) -> Place {
-    let is_space = path.to_bytes().ends_with(b".ibd");
-    let directory = Path::new(OsStr::from_bytes(&setup.directory));
+pub fn classify(shim: &Shim, at: c_int, path: &CStr) -> Place {
+    let is_space = path.to_bytes().ends_with(b".ibd") || path.to_bytes().ends_with(b".ibu");
+    let directory = Path::new(OsStr::from_bytes(&shim.setup.directory));
     let resolved = resolve(at, Path::new(OsStr::from_bytes(path.to_bytes())));
     let inside = resolved.as_deref().and_then(|path| path.strip_prefix(directory).ok());
     match inside.map(|path| path.as_os_str().as_bytes()) {
@@ -37,14 +41,15 @@ pub fn classify(setup: &Setup, at: c_int, path: &CStr) -> Place {
             Some(path) => Place::Temporary(path.as_os_str().as_bytes().to_vec()),
             None => Place::Outside,
         },
-        Some(b"ib_logfile0") => Place::Log,
-        Some(b"ib_logfile101") => Place::Refused,
-        Some(b"" | SCRATCH) => Place::Local,
-        Some(path) if path == b"ibtmp1" || path.starts_with(SCRATCH) => {
-            Place::Temporary(path.to_vec())
-        }
-        Some(path) if is_space || path == b"ibdata1" => Place::Space(path.to_vec()),
-        Some(path) => Place::Carried(path.to_vec()),
+        Some(path) => match role(shim.dialect.flavor, path) {
+            Role::RingLog => Place::Log,
+            Role::LogSegment => Place::LogSegment,
+            Role::Space => Place::Space(path.to_vec()),
+            Role::Local => Place::Local,
+            Role::Temporary => Place::Temporary(path.to_vec()),
+            Role::Carried => Place::Carried(path.to_vec()),
+            Role::Refused => Place::Refused,
+        },
     }
 }
 

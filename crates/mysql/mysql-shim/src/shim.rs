@@ -9,16 +9,18 @@ use mysql_seam::{INHERITED, INSTANCE, Setup, SharedBoard};
 
 use crate::cache::Cache;
 use crate::checked::Files;
-use crate::log::Log;
+use crate::dialect::{self, Dialect};
+use crate::log::capture::Capture;
 use crate::requests::Requests;
 use crate::stream::Stream;
 use crate::support::fatal;
 
 pub struct Shim {
+    pub dialect: &'static Dialect,
     pub setup: Setup,
     pub board: &'static SharedBoard,
     pub stream: Stream,
-    pub log: Mutex<Log>,
+    pub log: Mutex<Box<dyn Capture>>,
     /// The start of InnoDB's log as the daemon made it. The rest is zeros.
     pub fresh_log: Vec<u8>,
     pub requests: &'static Requests,
@@ -62,20 +64,22 @@ extern "C" fn on_load() {
         receive_setup(*stream).unwrap_or_else(|| fatal("the daemon sent no setup"));
     let board = SharedBoard::map(*board).unwrap_or_else(|_| fatal("cannot map shared memory"));
     let board: &'static SharedBoard = Box::leak(Box::new(board));
-    crate::aurora::declare(&std::env::var(INSTANCE).unwrap_or_default());
+    let dialect = dialect::of_this_process();
+    (dialect.declare)(&std::env::var(INSTANCE).unwrap_or_default());
     let requests: &'static Requests = Box::leak(Box::new(Requests::new(pages.to_vec())));
     SHIM.get_or_init(|| Shim {
         port: *port as u16,
         clients: (*clients >= 0).then_some(*clients),
         service: *service,
         stream: Stream::new((!setup.is_replica).then_some(*stream), board, setup.next_lsn),
-        log: Mutex::new(Log::new(&setup)),
+        log: Mutex::new((dialect.capture)(&setup)),
         fresh_log: inventory.log,
         requests,
         cache: Cache::new(&setup, inventory.spaces, board, requests),
         files: Files::new(inventory.files),
         inspection: *inspection,
         board,
+        dialect,
         setup,
     });
 }

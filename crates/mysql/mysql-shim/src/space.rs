@@ -5,7 +5,7 @@ use std::ffi::CString;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use eviction::{Blocks, Files};
 use mysql_seam::checksums::PageChecksum;
@@ -13,8 +13,9 @@ use mysql_seam::checksums::PageChecksum;
 use crate::support::lock;
 
 pub struct Space {
-    /// `None` for one that a replica has created, which storage does not know.
-    pub id: Option<u32>,
+    id: OnceLock<u32>,
+    /// The count of events up to the last image of one of its pages. Storage is not asked before those are durable.
+    pub last_image: AtomicU64,
     /// Where the file is; `None` once it is deleted. Locked while it moves.
     pub path: Mutex<Option<CString>>,
     /// Unique in this process.
@@ -57,7 +58,17 @@ impl Space {
     pub fn new(id: Option<u32>, path: CString) -> Arc<Space> {
         static SERIAL: AtomicU32 = AtomicU32::new(0);
         let (serial, pages) = (SERIAL.fetch_add(1, Relaxed), Mutex::default());
-        Arc::new(Space { id, path: Mutex::new(Some(path)), serial, length: 0.into(), pages })
+        let (id, path) = (id.map(OnceLock::from).unwrap_or_default(), Mutex::new(Some(path)));
+        Arc::new(Space { id, last_image: 0.into(), path, serial, length: 0.into(), pages })
+    }
+
+    /// `None` while storage does not know it: a replica has created it, or MySQL has not written to it yet.
+    pub fn id(&self) -> Option<u32> {
+        self.id.get().copied()
+    }
+
+    pub fn set_id(&self, id: u32) {
+        self.id.get_or_init(|| id);
     }
 
     pub fn length(&self) -> u64 {

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicI32, AtomicU64};
 use std::sync::{Mutex, MutexGuard};
 
+use mysql_seam::images::MysqlEvent;
 use mysql_seam::{Event, Note, SharedBoard, binlog_number};
 
 use crate::support::{fatal, lock};
@@ -29,6 +30,8 @@ pub struct Stream {
     state: Mutex<State>,
     /// The redo up to here is known to be durable.
     durable_lsn: AtomicU64,
+    /// The count of events up to the last sync that was left to the binary log's.
+    deferred: AtomicU64,
     /// The binary log that is being written. The server goes on without one after some errors.
     binlog: AtomicI32,
 }
@@ -51,7 +54,14 @@ pub struct Sender<'a> {
 impl Stream {
     pub fn new(fd: Option<c_int>, board: &'static SharedBoard, lsn: u64) -> Stream {
         let state = Mutex::new(State { held: Vec::new(), events: 0, lsn });
-        Stream { fd, board, state, durable_lsn: lsn.into(), binlog: NO_FILE.into() }
+        Stream {
+            fd,
+            board,
+            state,
+            durable_lsn: lsn.into(),
+            deferred: 0.into(),
+            binlog: NO_FILE.into(),
+        }
     }
 
     pub fn sender(&self) -> Sender<'_> {
@@ -74,13 +84,15 @@ impl Stream {
             return self.sync();
         }
         OWN.set(lock(&self.state).events);
+        self.deferred.fetch_max(OWN.get(), SeqCst);
     }
 
-    /// Waits until this thread's file operations are durable.
-    pub fn sync_own(&self) {
-        if self.board.durable() < OWN.get() {
+    /// Waits until this thread's file operations are durable, and if asked, the redo whose sync any thread has deferred.
+    pub fn sync_own(&self, with_deferred: bool) {
+        let events = OWN.get().max(if with_deferred { self.deferred.load(SeqCst) } else { 0 });
+        if self.board.durable() < events {
             self.sender().flush();
-            self.board.wait_durable(OWN.get());
+            self.board.wait_durable(events);
         }
     }
 
@@ -110,6 +122,14 @@ impl Sender<'_> {
         if !matches!(event, Event::Redo(..) | Event::Open { is_empty: false, .. }) {
             OWN.set(self.state.events);
         }
+    }
+
+    /// Only on a writer. Returns the count of events up to this one.
+    pub fn send_for_mysql(&mut self, event: MysqlEvent<'_>) -> u64 {
+        event.encode(&mut self.state.held);
+        self.state.events += 1;
+        self.flush();
+        self.state.events
     }
 
     /// Only on a writer.

@@ -39,6 +39,21 @@ unsafe fn make(template: *mut c_char, flags: c_int) -> c_int {
     fd
 }
 
+unsafe fn make_plainly(template: *mut c_char) -> c_int {
+    // SAFETY: the caller's promises are passed on.
+    unsafe { make(template, 0) }
+}
+
+/// InnoDB keeps a copy of such a file's descriptor, and closes the first.
+fn duplicate(fd: c_int) -> c_int {
+    let copy = raw::dup(fd);
+    let kind = descriptors::get(fd).map(|(_, kind)| kind);
+    if matches!(&kind, Some(Kind::Checked(opened)) if opened.file.is_temporary) {
+        descriptors::set(copy, kind);
+    }
+    copy
+}
+
 /// This library sees neither the calls nor the end of a stream. InnoDB has such files for its monitor's text.
 unsafe fn open_stream(fd: c_int, mode: *const c_char) -> *mut libc::FILE {
     type Open = unsafe extern "C" fn(c_int, *const c_char) -> *mut libc::FILE;
@@ -59,5 +74,7 @@ unsafe fn control(fd: c_int, command: c_int, mut argument: usize) -> c_int {
 export! {
     fn mkostemp64 (template: *mut c_char, flags: c_int) -> c_int = make;
     fn fdopen (fd: c_int, mode: *const c_char) -> *mut libc::FILE = open_stream;
-    fn fcntl64 (fd: c_int, command: c_int, argument: usize) -> c_int = control;
+    fn mkstemp64 (template: *mut c_char) -> c_int = make_plainly;
+    fn dup (fd: c_int) -> c_int = duplicate;
+    fn fcntl, fcntl64 (fd: c_int, command: c_int, argument: usize) -> c_int = control;
 }

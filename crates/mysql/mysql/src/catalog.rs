@@ -7,16 +7,21 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use daemon::ExtentAllocator;
 use daemon::activation::Stamp;
+use innodb::Flavor;
 use innodb::keys::Key;
 use innodb::log::PageId;
+use innodb::mysql::Counters;
+use innodb::mysql::log::{Position, Record, Records};
 use innodb::page::PAGE_BYTES;
 use mysql_seam::binlog_number;
 use registry::VolumeInfo;
 use serde::{Deserialize, Serialize};
 use types::{GroupId, PageKey};
 
-/// Version of the layout that `innodb::keys` and `innodb::body` describe.
-pub const FORMAT: u32 = 1;
+use crate::dialect;
+
+/// The path of a tablespace whose redo has begun before the server has written to its file.
+pub const UNNAMED: &[u8] = b"#unnamed";
 /// The group of the catalog and of all files that are not tablespaces.
 pub const FIRST_GROUP: GroupId = GroupId(0);
 
@@ -27,6 +32,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The content of [`Key::Manifest`], as JSON.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Manifest {
+    /// The version of the layout that `innodb::keys` and `innodb::body` describe. Each server has its own.
     pub format: u32,
     pub extent_pages: u32,
     /// The password with which replicas of release 0.2.0 read the writer's binary log.
@@ -46,11 +52,20 @@ pub struct Manifest {
     /// The writer runs without a binary log, and the volume has none (rule M25).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_binlog: bool,
+    /// The value of the dialect's permanent option, if the database was made with one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permanent: Option<String>,
 }
 
 impl Manifest {
     pub fn series(&self) -> &str {
         self.series.as_deref().unwrap_or("10.11")
+    }
+
+    /// The option with which a server must start on this database, also on a copy that has no parameters.
+    pub fn permanent_option(&self) -> Option<String> {
+        let name = dialect::of_version(self.series()).options.permanent?;
+        Some(format!("--{name}={}", self.permanent.as_ref()?))
     }
 }
 
@@ -102,7 +117,10 @@ pub struct Space {
 pub struct Catalog {
     /// `None` until the volume holds a whole database.
     pub manifest: Option<Manifest>,
+    pub flavor: Flavor,
     pub spaces: BTreeMap<u32, Space>,
+    /// MySQL's, by table, each with the position of its last record in the running server's log (`innodb` I8).
+    pub counters: BTreeMap<u64, (Counters, Position)>,
     /// File numbers by path.
     pub files: BTreeMap<Vec<u8>, u64>,
     pub next_file: u64,
@@ -121,7 +139,9 @@ impl Catalog {
         let group = volume.group_bytes / PAGE_BYTES as u64;
         Catalog {
             manifest: None,
+            flavor: Flavor::default(),
             spaces: BTreeMap::new(),
+            counters: BTreeMap::new(),
             files: BTreeMap::new(),
             next_file: 0,
             left_out: |_| false,
@@ -137,10 +157,12 @@ impl Catalog {
             Some(Key::Manifest) => {
                 let manifest: Manifest = serde_json::from_slice(content)?;
                 let Manifest { format, extent_pages, .. } = manifest;
-                ensure!(
-                    format == FORMAT && extent_pages > 0,
-                    "the volume has MySQL format {format}, and this version reads {FORMAT}; upgrade Sixfold"
-                );
+                let known = dialect::ALL
+                    .into_iter()
+                    .find(|dialect| dialect.format == format && extent_pages > 0);
+                self.flavor = known
+                    .with_context(|| format!("the volume has MySQL format {format}, which this version cannot read; upgrade Sixfold"))?
+                    .flavor;
                 self.allocator.extent = extent_pages.into();
                 self.manifest = Some(manifest);
             }
@@ -155,6 +177,15 @@ impl Catalog {
                 self.next_file = file + 1;
             }
             _ => bail!("unknown catalog key {key}"),
+        }
+        Ok(())
+    }
+
+    /// Takes a table's counters from storage.
+    pub fn load_counters(&mut self, content: &[u8]) -> anyhow::Result<()> {
+        for record in Records::new(content) {
+            let Record::Counter(counter) = record? else { bail!("a table's counters are damaged") };
+            self.counters.entry(counter.table).or_default().0.add(counter);
         }
         Ok(())
     }

@@ -6,8 +6,9 @@ use mysql_seam::{Event, binlog_number};
 const FIRST_EVENT_AT: u64 = 4;
 /// An event begins with a time (4 bytes), its kind (1), a server id (4) and its length (4).
 const HEAD_BYTES: usize = 13;
-/// The kind that begins a transaction or a DDL statement.
+/// The kinds that begin a transaction or a DDL statement: MariaDB's, and MySQL's plain, anonymous and tagged ones.
 const GTID: u8 = 162;
+const BEGINNINGS: [u8; 4] = [GTID, 33, 34, 42];
 
 /// Follows the newest binary log.
 #[derive(Default)]
@@ -44,7 +45,7 @@ impl Commits {
             else {
                 break;
             };
-            commits += u64::from(kind == GTID);
+            commits += u64::from(BEGINNINGS.contains(&kind));
             self.next += u64::from(u32::from_le_bytes(length)).max(HEAD_BYTES as u64);
             self.head.clear();
         }

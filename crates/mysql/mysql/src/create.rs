@@ -1,8 +1,7 @@
-//! A new database: MariaDB's own installer makes it in a scratch directory, which is then copied into the volume.
+//! A new database: the server's own installer makes it in a scratch directory, which is then copied into the volume.
 //!
 //! The manifest is written last. A volume without one is cleared and filled again.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -10,11 +9,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, anyhow, ensure};
 use innodb::page::{self, PAGE_BYTES};
 use mysql_seam::Event;
-use mywire::quote;
 use registry::VolumeInfo;
 use ring::rand::SystemRandom;
 
-use crate::catalog::{Catalog, FORMAT, Manifest};
+use crate::catalog::{Catalog, Manifest};
+use crate::dialect::{self, Dialect};
 use crate::layout;
 use crate::programs::Programs;
 use crate::settings::Settings;
@@ -26,25 +25,29 @@ use crate::ship::Shipper;
 pub struct FirstAccount {
     /// The administrator's name; `root` by default.
     pub user: Option<String>,
-    /// The result of `PASSWORD()`. Without one, the administrator can log in only from the server's own host.
+    /// The password as the server stores it. Without one, the administrator can log in only from the server's own host.
     pub password_hash: Option<String>,
     /// An empty database to create.
     pub database: Option<String>,
 }
 
 impl FirstAccount {
-    /// Checks the parts.
+    /// Checks the parts for MariaDB.
     ///
     /// # Errors
     /// When the server would refuse one.
     pub fn check(&self) -> anyhow::Result<()> {
-        let is_hash = |text: &str| {
-            let digits = text.strip_prefix('*').filter(|digits| digits.len() == 40);
-            digits.is_some_and(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
-        };
+        self.check_for("10.11")
+    }
+
+    /// The same for the server of this series.
+    #[doc(hidden)]
+    pub fn check_for(&self, series: &str) -> anyhow::Result<()> {
+        let sql = &dialect::of_version(series).sql;
         ensure!(
-            self.password_hash.as_deref().is_none_or(is_hash),
-            "the password hash must be an asterisk and 40 hexadecimal digits, as PASSWORD() returns"
+            self.password_hash.as_deref().is_none_or(sql.is_password_hash),
+            "the password hash must be {}",
+            sql.password_hash_form
         );
         for name in self.user.iter().chain(&self.database) {
             ensure!(
@@ -59,27 +62,20 @@ impl FirstAccount {
     }
 
     /// One statement a line.
-    fn statements(&self) -> String {
-        let user = quote(self.user.as_deref().unwrap_or("root"));
-        let hash = quote(self.password_hash.as_deref().unwrap_or_default());
-        let mut sql = "SET NAMES utf8mb4;\n\
-                       DELETE FROM mysql.global_priv WHERE User = 'root';\n\
-                       DELETE FROM mysql.proxies_priv;\n\
-                       FLUSH PRIVILEGES;\n"
-            .to_owned();
-        let hosts = ["localhost"].into_iter().chain(self.password_hash.as_ref().map(|_| "%"));
-        let mut add = |line: String| writeln!(sql, "{line};").expect("a String takes any text");
-        for host in hosts {
-            add(format!("CREATE USER {user}@'{host}' IDENTIFIED BY PASSWORD {hash}"));
-            add(format!("GRANT ALL ON *.* TO {user}@'{host}' WITH GRANT OPTION"));
-            add(format!(
-                "INSERT INTO mysql.proxies_priv (User, Host, With_grant) VALUES ({user}, '{host}', 1)"
-            ));
-        }
-        if let Some(database) = &self.database {
-            add(format!("CREATE DATABASE {}", mywire::identifier(database)));
-        }
-        sql
+    fn statements(&self, dialect: &Dialect) -> String {
+        let (user, hash) = (self.user.as_deref().unwrap_or("root"), self.password_hash.as_deref());
+        let hosts = ["localhost"].into_iter().chain(hash.map(|_| "%"));
+        let accounts = hosts
+            .map(|host| (dialect.sql.first_administrator)(user, host, hash.unwrap_or_default()));
+        let database = self
+            .database
+            .iter()
+            .map(|name| format!("CREATE DATABASE {};\n", mywire::identifier(name)));
+        format!(
+            "SET NAMES utf8mb4;\n{}{}",
+            dialect.sql.remove_first_accounts,
+            accounts.chain(database).collect::<String>()
+        )
     }
 }
 
@@ -104,20 +100,41 @@ pub fn install(
     // volatile: a temporary directory, which a crash leaves to be deleted
     fs::remove_dir_all(&scratch).ok(); // creating it fails if this did
     fs::create_dir(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
-    fs::write(scratch.join("account.sql"), account.statements())?;
-    // The script splits some arguments at spaces, so all paths are relative.
-    let output = Command::new(&programs.install)
+    let statements = std::path::absolute(scratch.join("account.sql"))?;
+    fs::write(&statements, account.statements(programs.dialect()))?;
+    let program = programs.install.as_ref().unwrap_or(&programs.server);
+    let mut command = Command::new(program);
+    command.arg("--no-defaults");
+    let advice = if programs.install.is_some() {
+        // The script splits some arguments at spaces, so all paths are relative.
+        command.args([
+            "--datadir=./data",
+            "--tmpdir=.",
+            "--extra-file=account.sql",
+            "--skip-test-db",
+        ]);
+        command.args(["--skip-name-resolve", "--auth-root-authentication-method=normal"]);
+        " (on Debian it needs mariadb-client-core too)"
+    } else {
+        command.args(["--initialize-insecure", "--secure-file-priv=NULL", "--tmpdir=.."]);
+        command
+            .arg("--datadir")
+            .arg(statements.with_file_name("data"))
+            .arg("--init-file")
+            .arg(&statements);
+        ""
+    };
+    let output = command
         .current_dir(&scratch)
-        .args(["--no-defaults", "--datadir=./data", "--tmpdir=.", "--extra-file=account.sql"])
         .arg(format!("--basedir={}", programs.base.display()))
-        .args(["--skip-test-db", "--skip-name-resolve", "--auth-root-authentication-method=normal"])
         .args(settings.creation_arguments(programs.series()))
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("cannot run {}", programs.install.display()))?;
+        .with_context(|| format!("cannot run {}", program.display()))?;
     ensure!(
         output.status.success(),
-        "mariadb-install-db failed ({}): {} (on Debian it needs mariadb-client-core too)",
+        "{} failed ({}): {}{advice}",
+        program.file_name().unwrap_or_default().display(),
         output.status,
         installer_messages(&output.stderr, &output.stdout)
     );
@@ -136,22 +153,26 @@ fn installer_messages(stderr: &[u8], stdout: &[u8]) -> String {
 /// Copies what [`install`] has made into the volume, and waits until it is durable.
 pub fn import(
     dir: &Path,
-    (volume, series): (&VolumeInfo, &str),
+    volume: &VolumeInfo,
+    series: &str,
+    settings: &Settings,
     shipper: &mut Shipper,
     stop: &dyn Fn() -> bool,
 ) -> anyhow::Result<()> {
     let scratch = dir.join(layout::INSTALLED);
-    let data = scratch.join("data");
+    let (data, dialect) = (scratch.join("data"), dialect::of_version(series));
+    let flavor = dialect.flavor;
     shipper.append(|translator, catalog| {
         *catalog = Catalog::new(volume);
+        catalog.flavor = flavor;
         translator.clear(catalog);
-        for path in layout::list(&data)? {
+        for path in layout::list(&data, flavor)? {
             if path.ends_with(b"/") {
                 translator.event(catalog, Event::MakeDirectory(&path))?;
                 continue;
             }
             let bytes = fs::read(layout::path_in(&data, &path))?;
-            if !layout::is_space(&path) {
+            if !layout::is_space(flavor, &path) {
                 translator
                     .event(catalog, Event::Open { handle: 0, path: &path, is_empty: true })?;
                 translator.event(catalog, Event::Write { handle: 0, at: 0, bytes: &bytes })?;
@@ -159,14 +180,19 @@ pub fn import(
             }
             let pages = bytes.chunks(PAGE_BYTES).zip(0..);
             for (content, number) in pages.filter(|(content, _)| !page::is_blank(content)) {
-                let is_intact = page::is_sealed(content) && page::identity(content).page == number;
+                let is_intact = flavor.is_sealed(content) && page::identity(content).page == number;
                 ensure!(is_intact, "page {number} of the new {} is damaged", path.escape_ascii());
                 translator.import_page(catalog, &path, content);
             }
         }
         let (extent_pages, replica_password) = (catalog.extent_pages(), random_password()?);
         let manifest = Manifest {
-            format: FORMAT,
+            format: dialect.format,
+            permanent: dialect
+                .options
+                .permanent
+                .and_then(|name| settings.get(name))
+                .map(str::to_owned),
             extent_pages,
             replica_password,
             is_new_copy: false,

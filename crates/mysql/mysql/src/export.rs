@@ -17,7 +17,8 @@ use registry::{RESTORE_WRITER, VolumeInfo};
 use types::Lsn;
 use wire::Speaker;
 
-use crate::catalog::lock;
+use crate::catalog::{Manifest, lock};
+use crate::dialect;
 use crate::layout::{self, DATA, RUN};
 use crate::programs::Programs;
 use crate::server::{SOCKET, Session, die_with_parent, in_run};
@@ -25,6 +26,8 @@ use crate::storage::{Members, Storage, View};
 
 /// A stock server's default.
 const LOG_BYTES: u64 = 96 << 20;
+/// The file with an option that a server needs to start on the copy.
+const OPTION: &str = "option";
 const PAGES_AT_ONCE: u32 = 1024;
 const STORAGE_WITHIN: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -62,7 +65,16 @@ pub fn copy(
     let storage =
         Storage::new(volume, View::Pinned(standing.durable, members), party, Arc::default())
             .with_catalog()?;
-    lock(&storage.catalog).left_out = layout::is_replication_state;
+    let mut catalog = lock(&storage.catalog);
+    catalog.left_out = layout::is_replication_state;
+    let identity_files = dialect::of(catalog.flavor).identity_files;
+    catalog.files.retain(|path, _| !identity_files.contains(&&path[..]));
+    // volatile: for the server that finishes this export
+    fs::write(
+        dir.join(OPTION),
+        catalog.manifest.as_ref().and_then(Manifest::permanent_option).unwrap_or_default(),
+    )?;
+    drop(catalog);
     let layout = layout::build(dir, &storage, (standing.watermark, LOG_BYTES), &patience())?;
     let (bytes, mut copied) = (lock(&storage.catalog).live_bytes(), 0);
     check_space(bytes + LOG_BYTES)?;
@@ -88,6 +100,27 @@ pub fn copy(
     Ok(bytes)
 }
 
+fn give_away(path: &Path, user: u32, group: u32) -> std::io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| give_away(&entry?.path(), user, group))?;
+    }
+    lchown(path, Some(user), Some(group))
+}
+
+fn needed_option(dir: &Path) -> Option<String> {
+    fs::read_to_string(dir.join(OPTION)).ok().filter(|option| !option.is_empty())
+}
+
+/// What to tell the user about the position that [`recover`] has returned, and about the options that a server needs.
+#[doc(hidden)]
+#[must_use]
+pub fn advice(dir: &Path, programs: &Programs, position: &str) -> String {
+    let needed = needed_option(dir)
+        .map(|option| format!(", and a server needs {option}"))
+        .unwrap_or_default();
+    format!("It has no option file{needed}. {}", (programs.dialect().sql.export_advice)(position))
+}
+
 /// Killed when dropped.
 struct Stock(Child);
 
@@ -98,7 +131,7 @@ impl Drop for Stock {
 }
 
 /// Has a stock server recover the result of [`copy`]. The binary log decides that, and is then deleted. Returns its last
-/// position, which becomes the directory's `gtid_slave_pos`. `user` gets `dir` and its parent.
+/// position, from which the directory can replicate. `user` gets `dir` and its parent.
 ///
 /// # Errors
 /// When the server fails.
@@ -111,35 +144,31 @@ pub fn recover(
     daemon::directory::make_directory(&dir.join(RUN))?;
     let (data, log) = (dir.join(DATA), dir.join("server.log"));
     let mut command = Command::new(&programs.server);
-    command.args([
-        "--no-defaults",
-        "--skip-networking",
-        "--skip-grant-tables",
-        "--skip-ssl",
-        "--log-bin=binlog",
-    ]);
-    command.args([
-        "--innodb-fast-shutdown=0",
-        "--innodb-undo-tablespaces=0",
-        "--innodb-use-native-aio=0",
-    ]);
+    let (dialect, name) = (programs.dialect(), programs.name());
+    command.args(["--no-defaults", "--skip-networking", "--skip-grant-tables", "--log-bin=binlog"]);
+    command
+        .args(["--innodb-fast-shutdown=0", "--innodb-use-native-aio=0"])
+        .args(dialect.options.export);
+    command.args(needed_option(dir));
     command.args([
         "--innodb-buffer-pool-dump-at-shutdown=0",
         "--tmpdir=../tmp",
         &format!("--socket=../{RUN}/{SOCKET}"),
     ]);
     command.arg("--basedir").arg(&programs.base).arg("--datadir").arg(&data);
+    if dialect.starts_in_data {
+        command.current_dir(&data);
+    }
     // volatile: a log
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).process_group(0);
     if let Some((user, group)) = user {
-        for path in layout::list(dir)?.into_iter().chain([b".".into(), b"..".into()]) {
-            lchown(layout::path_in(dir, &path), Some(user), Some(group))?;
-        }
+        lchown(dir.join(".."), Some(user), Some(group))?;
+        give_away(dir, user, group)?;
         command.uid(user).gid(group);
     }
     die_with_parent(&mut command);
     let (mut server, mut position) =
-        (Stock(command.spawn().context("cannot start MariaDB")?), None);
+        (Stock(command.spawn().with_context(|| format!("cannot start {name}"))?), None);
     let status = loop {
         report("finishing open transactions", 0, 1)?;
         if let Some(status) = server.0.try_wait()? {
@@ -148,8 +177,7 @@ pub fn recover(
         let login =
             || Session::login(in_run(dir, SOCKET, UnixStream::connect).ok()?, "root", "").ok();
         if let Some(mut session) = position.is_none().then(login).flatten() {
-            let rows = session
-                .query("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; SELECT @@gtid_slave_pos")?;
+            let rows = session.query(dialect.sql.export_position)?;
             position = rows.value().map(str::to_owned);
             session.query("SHUTDOWN").ok(); // the exit status tells
         }
@@ -159,11 +187,13 @@ pub fn recover(
         let said = fs::read_to_string(&log).unwrap_or_default();
         let errors: Vec<_> = said.lines().filter(|line| !line.contains("[Note]")).take(6).collect();
         format!(
-            "MariaDB failed on the copy ({status}); its user must be able to reach --to:\n{}",
+            "{name} failed on the copy ({status}); its user must be able to reach --to:\n{}",
             errors.join("\n")
         )
     })?;
-    for path in layout::list(&data)?.iter().filter(|path| path.starts_with(b"binlog.")) {
+    for path in
+        layout::list(&data, dialect.flavor)?.iter().filter(|path| path.starts_with(b"binlog."))
+    {
         fs::remove_file(layout::path_in(&data, path))?;
     }
     Ok(position)

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 
 use daemon::{CacheStats, ComputeConfig, DaemonMetrics, DiskSpace, role};
+use innodb::Flavor;
 use innodb::page::PAGE_BYTES;
 use mysql_seam::{Board, SharedBoard};
 use prometheus_client::metrics::counter::Counter;
@@ -30,7 +31,7 @@ pub fn served_volume(dir: &Path) -> Option<VolumeId> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// MariaDB's programs. Others are looked for if the volume exists and has another series.
+    /// The server's programs. Others are looked for if the volume exists and has another series.
     pub programs: Programs,
     /// For a new volume.
     pub account: FirstAccount,
@@ -50,6 +51,8 @@ type Current = (Weak<Mutex<Progress>>, Option<u64>);
 /// What other threads need of the current role.
 #[derive(Default)]
 pub struct Shared {
+    /// That of the instance's programs.
+    pub flavor: Mutex<Flavor>,
     pub replica: Mutex<Option<Current>>,
     /// The process id and the board of each server that may still run.
     pub servers: Mutex<Vec<(u32, Weak<SharedBoard>)>>,

@@ -1,17 +1,20 @@
-//! The daemon beside MariaDB: it ships InnoDB's redo and the server's other files to a volume, serves page misses and
+//! The daemon beside MariaDB or MySQL: it ships InnoDB's redo and the server's other files to a volume, serves page misses and
 //! supervises the server. The README has the numbered rules (M1 and on) that comments cite.
 //!
-//! Reading order, each part using only those before it: `replica_settings`, [`settings`], `events`, `compare`, `imports` and [`programs`], `catalog`, `activity`,
+//! Reading order, each part using only those before it: `dialect`, `replica_settings`, [`settings`], `events`, `compare`, `imports` and [`programs`], `catalog`, `activity`,
 //! `translate` (events to records), `storage` (reads), `commits` and `ship` (the commit path), `layout` and `create` (data
-//! directories), `rebuilt`, `progress`, `host`, `server`, `needs`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
+//! directories), `rebuilt`, `progress`, `host`, `server`, `administration`, `needs`, [`export`], `status`, [`verify`], `relay`, `writer`, `replica` and `run`. The `daemon`
 //! crate has what does not depend on the engine.
 
 mod activity;
+#[doc(hidden)]
+pub mod administration;
 mod catalog;
 mod commits;
 #[doc(hidden)]
 pub mod compare;
 mod create;
+mod dialect;
 mod events;
 pub mod export;
 mod host;
@@ -39,11 +42,12 @@ mod writer;
 
 pub use catalog::{imported, marked, upgraded};
 pub use create::{FirstAccount, random_password};
+pub use dialect::define_account;
 pub use host::Options;
 pub use run::run;
+pub use server::connect;
 #[doc(hidden)]
 pub use server::pass_options;
-pub use server::{connect, define_account};
 
 /// How the control plane records a volume of the oldest series; see [`programs::Programs::engine`].
 #[must_use]

@@ -12,25 +12,19 @@ use daemon::maintenance::every;
 use registry::fitness::{Kind, Lack, Need, Requirement};
 
 use crate::layout::RUN;
-use crate::programs::{self, Programs};
+use crate::programs::Programs;
 use crate::server::Reconnecting;
 
 const READ_EVERY: Duration = Duration::from_secs(5);
-/// The tables also list what this server could not load, and the view what its options have loaded.
-const LIBRARIES: &str = "SET STATEMENT lock_wait_timeout = 2 FOR \
-    SELECT CONVERT(dl USING utf8mb4), CONVERT(CONCAT('plugin ', LOWER(name)) USING utf8mb4) FROM mysql.plugin UNION ALL \
-    SELECT CONVERT(dl USING utf8mb4), CONVERT(CONCAT('function ', name) USING utf8mb4) FROM mysql.func UNION ALL \
-    SELECT CONVERT(PLUGIN_LIBRARY USING utf8mb4), CONVERT(CONCAT('plugin ', LOWER(PLUGIN_NAME)) USING utf8mb4) \
-    FROM information_schema.PLUGINS WHERE PLUGIN_LIBRARY IS NOT NULL";
 
 /// Keeps the needs of the writer in this directory up to date, until `stop`.
-pub(crate) fn find(dir: &Path, stop: &AtomicBool) {
+pub(crate) fn find(dir: &Path, programs: &Programs, stop: &AtomicBool) {
     let mut session = Reconnecting::new(dir, None).within(Duration::from_secs(10));
     let need = |row: Vec<Option<String>>| {
         let [Some(file), Some(purpose)] = <[_; 2]>::try_from(row).ok()? else { return None };
         Some(Need::new(Requirement::new(Kind::Library, &file, ""), purpose))
     };
-    every(stop, READ_EVERY, || match session.query(LIBRARIES) {
+    every(stop, READ_EVERY, || match session.query(programs.dialect().sql.libraries) {
         Ok(found) => fitness::offer(found.rows.into_iter().filter_map(need).collect()),
         Err(error) => tracing::debug!(%error, "cannot list the plugins"),
     });
@@ -77,7 +71,7 @@ impl ServerProbe {
 
     fn installed(&mut self) -> &Programs {
         if self.programs.was_replaced()
-            && let Ok(now) = programs::find(Some(&self.programs.server))
+            && let Ok(now) = self.programs.again()
         {
             self.programs = now;
         }
@@ -93,7 +87,8 @@ impl Probe for ServerProbe {
     }
 
     fn release(&mut self) -> Option<Requirement> {
-        Some(Requirement::new(Kind::Release, "MariaDB", &self.installed().release()))
+        let installed = self.installed();
+        Some(Requirement::new(Kind::Release, installed.name(), &installed.release()))
     }
 
     fn lacks(&mut self, server: Option<u32>, requirements: &[Requirement]) -> Vec<Lack> {

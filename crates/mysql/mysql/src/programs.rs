@@ -1,4 +1,4 @@
-//! Where MariaDB's programs are, and whether their version is supported.
+//! Where MariaDB's or MySQL's programs are, and whether their version is supported.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -7,21 +7,15 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use registry::EngineVersion;
 
-const DEBIAN: &str = "/usr/sbin/mariadbd";
-/// Each supported series, oldest first, and its first supported release. Earlier ones log the creation of a tablespace,
-/// and write the log file, in ways that were not examined.
-const SERIES: [(&str, u32); 2] = [("10.11", 18), ("11.8", 9)];
-const VARIABLE: &str = "SIXFOLD_MARIADBD";
-const ADVICE: &str = "install MariaDB 10.11 or 11.8 (Debian 12 or 13: `apt-get install mariadb-server-core \
-                      mariadb-client-core`), or set SIXFOLD_MARIADBD to its mariadbd";
+use crate::dialect::{self, Dialect, MARIADB};
 
 /// A supported installation.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// `mariadbd`.
+    /// `mariadbd` or `mysqld`.
     pub server: PathBuf,
-    /// `mariadb-install-db`.
-    pub(crate) install: PathBuf,
+    /// The script that makes a new database, unless the server does that itself.
+    pub(crate) install: Option<PathBuf>,
     /// The directory above both.
     pub(crate) base: PathBuf,
     series: &'static str,
@@ -43,6 +37,26 @@ impl Programs {
         format!("{}.{}", self.series, self.patch)
     }
 
+    /// `MariaDB` or `MySQL`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        self.dialect().name
+    }
+
+    pub(crate) fn dialect(&self) -> &'static Dialect {
+        dialect::of_version(self.series)
+    }
+
+    /// The command-line client, set to use TLS without checking the certificate.
+    #[doc(hidden)]
+    pub fn client(&self) -> anyhow::Result<Command> {
+        let (name, options) = self.dialect().distribution.client;
+        let mut client = self.tool(name)?;
+        client.arg("--no-defaults").args(options);
+        Ok(client)
+    }
+
     /// How the control plane records a volume of this series.
     #[must_use]
     pub fn engine(&self) -> EngineVersion {
@@ -55,7 +69,12 @@ impl Programs {
     /// When it is not installed.
     pub fn tool(&self, name: &str) -> anyhow::Result<Command> {
         let path = self.base.join("bin").join(name);
-        ensure!(path.is_file(), "{} is missing; on Debian, install mariadb-client", path.display());
+        ensure!(
+            path.is_file(),
+            "{} is missing; on Debian, install {}-client",
+            path.display(),
+            self.dialect().distribution.client.0
+        );
         let mut command = Command::new(path);
         command.env_remove("MYSQL_HOST").env_remove("MARIADB_HOST");
         Ok(command)
@@ -65,16 +84,22 @@ impl Programs {
         stamp(&self.server) != self.checked
     }
 
+    /// The installation as it is now.
+    pub(crate) fn again(&self) -> anyhow::Result<Programs> {
+        inspect(self.dialect(), &self.server)
+    }
+
     /// Checks the server again if it was replaced, as by a package upgrade, while the daemon ran.
     pub(crate) fn check_again(&self) -> anyhow::Result<()> {
         if !self.was_replaced() {
             return Ok(());
         }
-        let now = find(Some(&self.server))?;
+        let now = self.again()?;
         ensure!(
             now.series == self.series,
-            "{} is now MariaDB {}, and the volume needs {}; see `sixfold volume upgrade --help`",
+            "{} is now {} {}, and the volume needs {}; see `sixfold volume upgrade --help`",
             self.server.display(),
+            now.name(),
             now.release(),
             self.series
         );
@@ -82,17 +107,28 @@ impl Programs {
     }
 }
 
-/// The names of the supported series, oldest first.
-pub fn supported() -> impl Iterator<Item = &'static str> {
-    SERIES.into_iter().map(|(series, _)| series)
+fn series_of(dialect: &Dialect) -> [&'static str; 2] {
+    dialect.distribution.series.map(|(series, _)| series)
 }
 
-/// The installation that `SIXFOLD_MARIADBD` names, else Debian's, else that of any series.
+/// The names of MariaDB's supported series, oldest first.
+pub fn supported() -> impl Iterator<Item = &'static str> {
+    series_of(MARIADB).into_iter()
+}
+
+/// Those, and then MySQL's.
+#[doc(hidden)]
+pub fn all_series() -> impl Iterator<Item = &'static str> {
+    dialect::ALL.into_iter().flat_map(series_of)
+}
+
+/// The installation of MariaDB that `SIXFOLD_MARIADBD` names, else Debian's, else that of any series. MySQL is used only
+/// when one of its series is asked for.
 ///
 /// # Errors
 /// When there is none; the message says what to install.
 pub fn preferred() -> anyhow::Result<Programs> {
-    match std::env::var_os(VARIABLE) {
+    match std::env::var_os(MARIADB.distribution.variable) {
         Some(given) => find(Some(Path::new(&given))),
         None => find(None)
             .or_else(|error| supported().find_map(|series| of_series(series).ok()).ok_or(error)),
@@ -104,23 +140,28 @@ pub fn preferred() -> anyhow::Result<Programs> {
 /// # Errors
 /// When there is none; the message says what to install.
 pub fn of_series(series: &str) -> anyhow::Result<Programs> {
+    let dialect = dialect::of_version(series);
+    let (name, distribution) = (dialect.name, &dialect.distribution);
     ensure!(
-        supported().any(|known| known == series),
-        "MariaDB {series} is not supported; use 10.11 or 11.8"
+        all_series().any(|known| known == series),
+        "{name} {series} is not supported; use 10.11 or 11.8 for MariaDB, and 8.4 or 9.7 for MySQL"
     );
-    let variable = format!("{VARIABLE}_{}", series.replace('.', "_"));
+    let variable = format!("{}_{}", distribution.variable, series.replace('.', "_"));
     if let Some(given) = std::env::var_os(&variable) {
-        let found = find(Some(Path::new(&given)))?;
-        ensure!(found.series == series, "{variable} names MariaDB {}", found.release());
+        let found = inspect(dialect, Path::new(&given))?;
+        ensure!(found.series == series, "{variable} names {name} {}", found.release());
         return Ok(found);
     }
-    let given =
-        std::env::var_os(VARIABLE).map(|given| find(Some(Path::new(&given)))).transpose()?;
-    let usual = [DEBIAN.to_owned(), format!("/opt/sixfold/mariadb-{series}{DEBIAN}")];
-    let mut found =
-        given.into_iter().chain(usual.iter().filter_map(|place| find(Some(Path::new(place))).ok()));
-    found.find(|found| found.series == series).with_context(|| {
-        format!("no supported release of MariaDB {series} is installed; install one, and set {variable} to its mariadbd")
+    let given = std::env::var_os(distribution.variable)
+        .map(|given| inspect(dialect, Path::new(&given)))
+        .transpose()?;
+    let usual =
+        distribution.places.iter().map(|place| PathBuf::from(place.replace("SERIES", series)));
+    let usual =
+        usual.filter(|place| place.exists()).filter_map(|place| inspect(dialect, &place).ok());
+    given.into_iter().chain(usual).find(|found| found.series == series).with_context(|| {
+        let program = distribution.places[0].rsplit('/').next().unwrap_or_default();
+        format!("no supported release of {name} {series} is installed; install one, and set {variable} to its {program}")
     })
 }
 
@@ -128,40 +169,46 @@ fn stamp(file: &Path) -> Option<(u64, i64)> {
     file.metadata().ok().map(|found| (found.ino(), found.ctime()))
 }
 
-/// The installation that `given` belongs to, else Debian's.
+/// The installation of MariaDB that `given` belongs to, else Debian's.
 ///
 /// # Errors
 /// When a program is missing or the version is not supported; the message says what to install.
 pub fn find(given: Option<&Path>) -> anyhow::Result<Programs> {
-    let server = std::path::absolute(given.unwrap_or(Path::new(DEBIAN)))?;
+    inspect(MARIADB, given.unwrap_or(Path::new(MARIADB.distribution.places[0])))
+}
+
+fn inspect(dialect: &Dialect, server: &Path) -> anyhow::Result<Programs> {
+    let (server, advice) = (std::path::absolute(server)?, dialect.distribution.advice);
     let checked = stamp(&server);
     let answer = Command::new(&server).args(["--no-defaults", "--version"]).output();
-    let answer = answer.with_context(|| format!("cannot run {}; {ADVICE}", server.display()))?;
-    let (series, patch) = check_version(String::from_utf8_lossy(&answer.stdout).trim())?;
-    crate::imports::check(&server)?;
+    let answer = answer.with_context(|| format!("cannot run {}; {advice}", server.display()))?;
+    let (series, patch) = check_version(dialect, String::from_utf8_lossy(&answer.stdout).trim())?;
+    crate::imports::check(&server, dialect.distribution.imports)?;
     let base = server.ancestors().nth(2).unwrap_or(Path::new("/")).to_owned();
-    let places = ["bin", "scripts"].map(|folder| base.join(folder).join("mariadb-install-db"));
-    let install = places.into_iter().find(|place| place.is_file());
-    let missing = || format!("there is no mariadb-install-db in {}/bin; {ADVICE}", base.display());
-    let install = install.with_context(missing)?;
+    let installer = |name: &str| {
+        let places = ["bin", "scripts"].map(|folder| base.join(folder).join(name));
+        let missing = || format!("there is no {name} in {}/bin; {advice}", base.display());
+        places.into_iter().find(|place| place.is_file()).with_context(missing)
+    };
+    let install = dialect.distribution.installer.map(installer).transpose()?;
     Ok(Programs { server, install, base, series, patch, checked })
 }
 
-fn check_version(answer: &str) -> anyhow::Result<(&'static str, u32)> {
-    let version = answer.split_once(" Ver ").and_then(|(_, rest)| rest.split(' ').next());
-    let version = version.unwrap_or(answer);
-    let supported = SERIES.into_iter().find_map(|(series, first)| {
-        let (patch, build) =
-            version.strip_prefix(series)?.strip_prefix('.')?.split_once("-MariaDB")?;
-        let patch =
-            patch.parse().ok().filter(|patch| *patch >= first && !build.contains("debug"))?;
-        Some((series, patch))
+fn check_version(dialect: &Dialect, answer: &str) -> anyhow::Result<(&'static str, u32)> {
+    // The line begins with the program's path.
+    let line = answer.split_once(" Ver ").map_or(answer, |(_, rest)| rest);
+    let (distribution, version) = (&dialect.distribution, line.split(' ').next().unwrap_or(line));
+    let supported = distribution.series.into_iter().find_map(|(series, first)| {
+        let patch = version.strip_prefix(series)?.strip_prefix('.')?.split('-').next()?;
+        Some((series, patch.parse().ok().filter(|patch| *patch >= first)?))
     });
-    supported.with_context(|| {
-        let releases = SERIES.map(|(series, first)| format!("{series}.{first}")).join(" or ");
+    supported.filter(|_| (distribution.is_release_build)(line)).with_context(|| {
+        let releases =
+            distribution.series.map(|(series, first)| format!("{series}.{first}")).join(" or ");
         format!(
-            "server version `{version}` is not supported: Sixfold needs a release build of MariaDB \
-             {releases}, or a later one of those series; {ADVICE}"
+            "server version `{version}` is not supported: Sixfold needs a release build of {} \
+             {releases}, or a later one of those series; {}",
+            dialect.name, distribution.advice
         )
     })
 }
@@ -193,9 +240,32 @@ mod tests {
     }
 
     #[test]
+    fn asking_for_mysql_never_gives_another_server() {
+        let check = |line: &str| {
+            check_version(dialect::of_version("8.4"), &format!("/usr/sbin/mysqld  Ver {line}"))
+        };
+        assert_eq!(
+            check("8.4.2 for Linux on x86_64 (conda-forge)").expect("supported"),
+            ("8.4", 2)
+        );
+        assert_eq!(check("9.7.4-2 for Linux on x86_64 ((Debian))").expect("supported"), ("9.7", 4));
+        for line in [
+            "10.11.19-MariaDB",
+            "8.0.40",
+            "8.4.0",
+            "9.6.0",
+            "8.4.3-debug",
+            "8.4.3-3 for Linux (Percona Server)",
+        ] {
+            check(line).expect_err(line);
+        }
+    }
+
+    #[test]
     fn only_recent_releases_of_two_series_are_supported() {
-        let check =
-            |version| check_version(&format!("mariadbd  Ver {version} for Linux on x86_64"));
+        let check = |version| {
+            check_version(MARIADB, &format!("mariadbd  Ver {version} for Linux on x86_64"))
+        };
         check("10.11.19-MariaDB-0+deb12u1").expect("supported");
         assert_eq!(check("11.8.10-MariaDB").expect("supported"), ("11.8", 10));
         for version in ["10.11.6-MariaDB", "11.8.3-MariaDB", "8.4.0", "10.11.19-MariaDB-debug"] {

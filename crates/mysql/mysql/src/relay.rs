@@ -14,8 +14,9 @@ use registry::Client;
 use tls::{Channel, audit};
 
 use crate::catalog::lock;
+use crate::dialect::define_account;
 use crate::host::{Shared, served_volume};
-use crate::server::{SOCKET, connect, define_account, in_run};
+use crate::server::{SOCKET, connect, in_run};
 use crate::verify::{chunks, replicas};
 
 /// The account with which the binary log is read.
@@ -91,7 +92,7 @@ impl Relay {
             tracing::warn!(%error, "cannot create the account {REPLICA_USER}");
         }
         let Ok(server) = in_run(&self.dir, SOCKET, UnixStream::connect) else {
-            let message = "MariaDB is not running on this instance";
+            let message = "no database server is running on this instance";
             return Ok(caller.write_all(&error(UNAVAILABLE, message))?);
         };
         std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! MariaDB's daemon, as an edition of `daemon::lifecycle`.
+//! The daemon, as an edition of `daemon::lifecycle`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -32,7 +32,7 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
     let begun = Instant::now();
     signals::install();
     telemetry::raise_open_files();
-    options.account.check()?;
+    options.account.check_for(options.programs.series())?;
     let _lock = daemon::directory::lock(&config.dir)?;
     let metrics = Metrics::new("compute", config.name.as_str());
     let shared = Arc::default();
@@ -48,7 +48,7 @@ pub fn run(config: &ComputeConfig, options: &Options) -> anyhow::Result<()> {
         config,
         account: &options.account,
         programs: options.programs.clone(),
-        settings: Settings::new(&config.settings)?,
+        settings: Settings::new(options.programs.dialect(), &config.settings)?,
         control,
         http: http.address().to_string(),
         relay: config.reached(daemon::relay::listen(&config.relay, relay)?),
@@ -86,6 +86,9 @@ impl Edition for Daemon<'_> {
             self.host.programs =
                 found.with_context(|| format!("volume {} holds {engine}", volume.name))?;
         }
+        let dialect = self.host.programs.dialect();
+        self.host.settings = Settings::new(dialect, &self.host.config.settings)?;
+        *lock(&self.host.shared.flavor) = dialect.flavor;
         self.host.repair = Mutex::default();
         self.host
             .programs

@@ -1,4 +1,4 @@
-//! MariaDB's side of the `insight` crate: samples through the daemon's own session (rule M14), and the log files.
+//! The server's side of the `insight` crate: samples through the daemon's own session (rule M14), and the log files.
 
 mod statement_text;
 
@@ -12,24 +12,13 @@ use insight::{COMMIT_QUORUM, CPU, STORAGE_READ, Sample, Sampler, Session};
 use telemetry::Metrics;
 
 use crate::catalog::lock;
+use crate::dialect;
 use crate::host::Shared;
 use crate::layout::RUN;
 use crate::server::Reconnecting;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-const COUNTS: &str = "SELECT variable_name, variable_value FROM information_schema.global_status WHERE variable_name IN \
-    ('INNODB_BUFFER_POOL_READ_REQUESTS', 'INNODB_BUFFER_POOL_READS', 'INNODB_ROW_LOCK_CURRENT_WAITS', 'THREADS_CONNECTED') \
-    UNION ALL SELECT 'MAX_CONNECTIONS', @@max_connections";
-/// A statement is in its client's character set, which `info` would take for UTF-8.
-const SESSIONS: &str = "SELECT id, tid, CONCAT_WS(' ', user, db, host), state, time_ms, HEX(LEFT(info_binary, 1024)) \
-    FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user <> 'system user'";
-const ROW_LOCKS: &str = "SELECT waiter.trx_mysql_thread_id, MIN(holder.trx_mysql_thread_id) \
-    FROM information_schema.innodb_trx waiter \
-    LEFT JOIN information_schema.innodb_lock_waits ON requesting_trx_id = waiter.trx_id \
-    LEFT JOIN information_schema.innodb_trx holder ON holder.trx_id = blocking_trx_id \
-    AND NOT holder.trx_requested_lock_id <=> blocking_lock_id \
-    WHERE waiter.trx_state = 'LOCK WAIT' GROUP BY 1";
 /// With more waiters the holders are not looked for, because the server lists every pair in a row's queue.
 const ROW_WAITERS_MAX: u64 = 64;
 
@@ -65,11 +54,12 @@ fn take(session: &mut Reconnecting, shared: &Shared) -> anyhow::Result<Sample> {
         boards
             .any(|board| board.fetch_mark(thread).is_some_and(|mark| mark.load(Relaxed) == thread))
     };
-    let counts = pairs(session, COUNTS)?;
+    let sql = &dialect::of(*lock(&shared.flavor)).sql;
+    let counts = pairs(session, sql.counts)?;
     let count = |name: &str| counts.get(name).copied().unwrap_or(0);
     let row_waiters = count("INNODB_ROW_LOCK_CURRENT_WAITS");
     let holders = if (1..=ROW_WAITERS_MAX).contains(&row_waiters) {
-        pairs(session, ROW_LOCKS)?
+        pairs(session, sql.row_locks)?
     } else {
         BTreeMap::new()
     };
@@ -98,7 +88,7 @@ fn take(session: &mut Reconnecting, shared: &Shared) -> anyhow::Result<Sample> {
     };
     let reads = count("INNODB_BUFFER_POOL_READS");
     Ok(Sample {
-        sessions: session.query(SESSIONS)?.rows.into_iter().filter_map(describe).collect(),
+        sessions: session.query(sql.sessions)?.rows.into_iter().filter_map(describe).collect(),
         processes: servers.iter().map(|(pid, _)| *pid).collect(),
         connections: count("THREADS_CONNECTED"),
         connections_max: count("MAX_CONNECTIONS"),
@@ -116,10 +106,12 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 /// By a thread's state in the process list.
 fn wait(state: &str) -> String {
     match (state, state.strip_prefix("Waiting for ")) {
-        ("Commit" | "Commit implicit", _) => COMMIT_QUORUM.to_owned(),
+        ("Commit" | "Commit implicit" | "waiting for handler commit", _) => {
+            COMMIT_QUORUM.to_owned()
+        }
         ("User lock", _) => "Lock:user".to_owned(),
         ("User sleep", _) => "Timeout:Sleep".to_owned(),
-        ("Writing to net", _) => "Client:Write".to_owned(),
+        ("Writing to net" | "Sending to client", _) => "Client:Write".to_owned(),
         (_, Some(what)) => what
             .strip_suffix(" lock")
             .map_or_else(|| format!("Wait:{what}"), |lock| format!("Lock:{lock}")),

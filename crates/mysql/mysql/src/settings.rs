@@ -2,116 +2,8 @@
 
 use anyhow::{Context as _, bail, ensure};
 
+use crate::dialect::{self, Change, Dialect, Options};
 use crate::replica_settings::{self, ReplicaSettings};
-
-const DURABLE: &str = "a commit is durable only if it waits for the storage nodes";
-const BINLOG: &str = "recovery and replicas need every transaction in the row binary log";
-const FILE_CALLS: &str = "Sixfold must see the server's file calls";
-const FORMAT: &str = "the storage nodes apply redo to plain 16 KiB pages only";
-const ENCRYPTION: &str = "the storage nodes must read the redo; use --master-key-file on them";
-const CACHE: &str = "the data directory is a cache that Sixfold builds";
-const ENGINE: &str = "only InnoDB tables survive a crash";
-
-/// Whether the server lets `SET` change a variable.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Change {
-    AtStart,
-    /// The preload library makes it read-only.
-    AtRunTime,
-}
-use Change::{AtRunTime, AtStart};
-
-/// Name, value, when it could change, and why it must not.
-const FIXED: &[(&str, &str, Change, &str)] = &[
-    ("innodb_flush_log_at_trx_commit", "1", AtRunTime, DURABLE),
-    ("sync_binlog", "1", AtRunTime, DURABLE),
-    ("sync_frm", "1", AtRunTime, DURABLE),
-    ("aria_group_commit", "none", AtRunTime, DURABLE),
-    ("debug_no_sync", "0", AtStart, DURABLE),
-    ("init_rpl_role", "MASTER", AtStart, "recovery would otherwise roll back acknowledged commits"),
-    ("binlog_format", "ROW", AtRunTime, BINLOG),
-    ("log_bin", "binlog", AtStart, BINLOG),
-    (
-        "slave_compressed_protocol",
-        "0",
-        AtRunTime,
-        "the writer's daemon checks a replica's requests",
-    ),
-    // The preload library enforces it for permanent tables, whatever `SET` does.
-    ("enforce_storage_engine", "InnoDB", AtStart, ENGINE),
-    ("innodb_flush_method", "fsync", AtStart, FILE_CALLS),
-    ("innodb_use_native_aio", "0", AtStart, FILE_CALLS),
-    ("innodb_use_atomic_writes", "0", AtStart, FILE_CALLS),
-    ("innodb_log_file_buffering", "1", AtRunTime, FILE_CALLS),
-    ("innodb_log_file_write_through", "0", AtRunTime, FILE_CALLS),
-    ("innodb_data_file_write_through", "0", AtRunTime, FILE_CALLS),
-    ("innodb_data_file_buffering", "1", AtRunTime, FILE_CALLS),
-    ("binlog_large_commit_threshold", "18446744073709551615", AtRunTime, FILE_CALLS),
-    ("innodb_log_file_mmap", "0", AtStart, FILE_CALLS),
-    ("innodb_log_write_ahead_size", "512", AtStart, FILE_CALLS),
-    ("innodb_log_buffer_size", "16777216", AtStart, FILE_CALLS),
-    ("innodb_page_size", "16384", AtStart, FORMAT),
-    ("innodb_checksum_algorithm", "full_crc32", AtRunTime, FORMAT),
-    ("innodb_read_only_compressed", "1", AtRunTime, FORMAT),
-    ("innodb_change_buffering", "none", AtRunTime, FORMAT),
-    ("innodb_undo_log_truncate", "0", AtRunTime, FORMAT),
-    ("innodb_undo_tablespaces", "0", AtStart, FORMAT),
-    ("innodb_encrypt_tables", "0", AtRunTime, ENCRYPTION),
-    ("innodb_encrypt_log", "0", AtStart, ENCRYPTION),
-    ("innodb_doublewrite", "0", AtRunTime, CACHE),
-    ("innodb_force_recovery", "0", AtStart, CACHE),
-    ("innodb_read_only", "0", AtStart, CACHE),
-    ("innodb_buffer_pool_dump_at_shutdown", "0", AtRunTime, CACHE),
-    ("innodb_buffer_pool_dump_now", "0", AtRunTime, CACHE),
-    ("innodb_buffer_pool_load_at_startup", "0", AtStart, CACHE),
-    ("symbolic_links", "0", AtStart, CACHE),
-];
-
-/// Options that the daemon sets itself or that must stay unset, and why.
-const RESERVED: &[(&[&str], &str)] = &[
-    (&["binlog_do_db", "binlog_ignore_db", "log_slave_updates", "sql_log_bin"], BINLOG),
-    (&["log_bin_index", "log_basename", "tc_heuristic_recover", "wsrep_on"], BINLOG),
-    (&["datadir", "aria_log_dir_path", "innodb_data_file_path", "innodb_data_home_dir"], CACHE),
-    (&["innodb_log_group_home_dir", "innodb_undo_directory", "innodb_temp_data_file_path"], CACHE),
-    (&["chroot", "bootstrap", "defaults_file", "defaults_extra_file"], CACHE),
-    (&["file_key_management_filename", "hashicorp_key_management_vault_url"], ENCRYPTION),
-    (&["port", "bind_address", "networking", "user"], "use --port, --listen or --user"),
-    (&["socket", "pid_file", "server_id", "init_file"], "Sixfold sets it for each instance"),
-    (&["grant_tables", "slave_start", "slave_skip_errors"], "Sixfold supervises the server"),
-];
-
-/// What a user may change.
-const DEFAULTS: &[(&str, &str)] = &[
-    ("character_set_server", "utf8mb4"),
-    // A starting server waits for a copy of the newest binary log, and recovery reads it.
-    ("max_binlog_size", "2M"),
-    ("aria_log_file_size", "8M"),
-    ("log_bin_trust_function_creators", "1"),
-    // A router's clients share its address, and one client's errors must not block the others.
-    ("host_cache_size", "0"),
-    ("innodb_read_io_threads", "8"),
-    // The volume needs no page to be written.
-    ("innodb_fast_shutdown", "2"),
-    ("slave_net_timeout", "5"),
-    ("slave_connections_needed_for_purge", "0"),
-    ("binlog_gtid_index", "0"),
-    ("general_log_file", "../run/general.log"),
-    ("slow_query_log_file", "../run/slow.log"),
-];
-
-/// The options above that only one series has.
-const ONLY_IN: [(&str, &str); 2] = [
-    ("10.11", "innodb_change_buffering innodb_flush_method"),
-    (
-        "11.8",
-        "binlog_gtid_index binlog_large_commit_threshold innodb_data_file_buffering innodb_data_file_write_through \
-              innodb_log_file_write_through slave_connections_needed_for_purge",
-    ),
-];
-
-/// Aurora has this plugin built in, so any of its options loads it.
-const AUDIT: [(&str, &str); 2] =
-    [("plugin_load_add", "server_audit"), ("server_audit_file_path", "../run/audit.log")];
 
 const REPLICA_DEFAULTS: &[(&str, &str)] =
     &[("slave_parallel_threads", "4"), ("max_relay_log_size", "16M")];
@@ -142,7 +34,6 @@ const ROW_FORMAT: &str = "innodb_default_row_format";
 /// The daemon decides from these whether a server has a binary log. `binlog_format=OFF` is Aurora's spelling.
 const BINLOG_SWITCHES: [&str; 4] = ["log_bin", "skip_log_bin", "disable_log_bin", "binlog_format"];
 
-const LOG_SIZE: &str = "innodb_log_file_size";
 /// The file takes no space, and a large one means few page writes.
 const LOG_BYTES_DEFAULT: u64 = 1 << 30;
 const LOG_BYTES_MIN: u64 = 8 << 20;
@@ -157,7 +48,7 @@ fn normalized(name: &str) -> String {
 fn means_the_same(given: &str, fixed: &str) -> bool {
     let spellings: &[&str] = match fixed {
         "1" => &["1", "on", "true"],
-        "0" => &["0", "off", "false"],
+        "0" | "OFF" => &["0", "off", "false"],
         other => &[other],
     };
     spellings.iter().any(|spelling| given.trim().eq_ignore_ascii_case(spelling))
@@ -198,12 +89,22 @@ fn is_only_on_aws(name: &str) -> bool {
         .any(|start| name.starts_with(start))
 }
 
-/// Checks a user's setting. Whether the server knows the name is found out when it starts.
+/// Checks a user's setting for MariaDB. Whether the server knows the name is found out when it starts.
 ///
 /// # Errors
 /// When it would break durability or supervision; the message names it and says why.
 pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
-    let full = normalized(name);
+    check_in(dialect::MARIADB, name, value)
+}
+
+/// The same for the server of this series.
+#[doc(hidden)]
+pub fn check_for(series: &str, name: &str, value: &str) -> anyhow::Result<()> {
+    check_in(dialect::of_version(series), name, value)
+}
+
+fn check_in(dialect: &Dialect, name: &str, value: &str) -> anyhow::Result<()> {
+    let (full, options) = (normalized(name), &dialect.options);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     ensure!(!full.is_empty() && full.chars().all(is_plain), "`{name}` is not a setting's name");
     ensure!(!value.contains('\0'), "the value of {name} contains a NUL character");
@@ -222,9 +123,10 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
     }
     ensure!(
         full != "time_zone",
-        "MariaDB calls it default_time_zone; give an offset such as +00:00"
+        "{} calls it default_time_zone; give an offset such as +00:00",
+        dialect.name
     );
-    if full == LOG_SIZE {
+    if options.log_size == Some(&full) {
         return log_bytes(value).map(drop);
     }
     let mut bare = full.as_str();
@@ -232,14 +134,14 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
         bare = rest;
     }
     // The server also accepts any unambiguous start of a name.
-    let meant = FIXED.iter().filter(|(fixed, ..)| fixed.starts_with(bare));
+    let meant = options.fixed.iter().filter(|(fixed, ..)| fixed.starts_with(bare));
     if let Some((fixed, kept, _, why)) = meant.min_by_key(|(fixed, ..)| fixed.len()) {
         let is_kept = full == *fixed && means_the_same(value, kept);
         ensure!(is_kept, "cannot set {name}: {fixed} is always {kept}, because {why}");
     }
     let is_meant = |names: &[&str]| names.iter().any(|reserved| reserved.starts_with(bare));
-    match RESERVED.iter().find(|(names, _)| is_meant(names)) {
-        Some((_, why)) if !FIXED.iter().any(|(fixed, ..)| *fixed == full) => {
+    match options.reserved.iter().find(|(names, _)| is_meant(names)) {
+        Some((_, why)) if !options.fixed.iter().any(|(fixed, ..)| *fixed == full) => {
             bail!("cannot set {name}: {why}")
         }
         _ => Ok(()),
@@ -248,14 +150,18 @@ pub fn check(name: &str, value: &str) -> anyhow::Result<()> {
 
 fn log_bytes(value: &str) -> anyhow::Result<u64> {
     let bytes = input::size::parse(value).map_err(|why| anyhow::anyhow!("{why}"));
-    let bytes = bytes.with_context(|| format!("invalid {LOG_SIZE}"))?;
-    ensure!((LOG_BYTES_MIN..=512 << 30).contains(&bytes), "{LOG_SIZE} must be from 8M to 512G");
+    let bytes = bytes.context("invalid innodb_log_file_size")?;
+    ensure!(
+        (LOG_BYTES_MIN..=512 << 30).contains(&bytes),
+        "innodb_log_file_size must be from 8M to 512G"
+    );
     Ok(bytes.next_multiple_of(1 << 20))
 }
 
 /// The user's settings, checked.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Settings {
+    options: &'static Options,
     given: Vec<(String, String)>,
     /// The size of InnoDB's log file.
     pub log_bytes: u64,
@@ -264,8 +170,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub fn new(given: &[(String, String)]) -> anyhow::Result<Settings> {
-        given.iter().try_for_each(|(name, value)| check(name, value))?;
+    pub fn new(dialect: &'static Dialect, given: &[(String, String)]) -> anyhow::Result<Settings> {
+        given.iter().try_for_each(|(name, value)| check_in(dialect, name, value))?;
         let keeps_binlog = keeps_binlog(given.iter().map(|(name, value)| (&**name, &**value)));
         let given = given.iter().map(|(name, value)| (normalized(name), value.clone()));
         let (given, others): (_, Vec<_>) = given.partition(|(name, _)| is_for_server(name));
@@ -275,12 +181,15 @@ impl Settings {
         {
             replica.set(name, value)?;
         }
-        let mut settings = Settings { given, log_bytes: LOG_BYTES_DEFAULT, replica, keeps_binlog };
-        settings.log_bytes = settings.get(LOG_SIZE).map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
+        let options = &dialect.options;
+        let mut settings =
+            Settings { options, given, log_bytes: LOG_BYTES_DEFAULT, replica, keeps_binlog };
+        let log_size = options.log_size.and_then(|name| settings.get(name));
+        settings.log_bytes = log_size.map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
         Ok(settings)
     }
 
-    fn get(&self, name: &str) -> Option<&str> {
+    pub fn get(&self, name: &str) -> Option<&str> {
         self.given.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
@@ -290,7 +199,10 @@ impl Settings {
             |name: &str| ["ssl", "ssl_cert", "ssl_key"].iter().any(|end| name.ends_with(end));
         let is_required =
             self.get("require_secure_transport").is_some_and(|value| means_the_same(value, "1"));
-        (series != "10.11" || is_required) && !self.given.iter().any(|(name, _)| decides(name))
+        self.options
+            .certificate_optional_in
+            .is_some_and(|optional| series != optional || is_required)
+            && !self.given.iter().any(|(name, _)| decides(name))
     }
 
     /// Whether DDL may give other rows here than on an instance with other settings.
@@ -300,7 +212,7 @@ impl Settings {
         })
     }
 
-    /// Whether the user has switched the event scheduler on, in any spelling.
+    /// Whether the event scheduler is on, in any spelling.
     pub fn runs_events(&self) -> bool {
         let mut given =
             self.given.iter().rev().map(|(name, value)| (name.trim_start_matches("loose_"), value));
@@ -310,7 +222,7 @@ impl Settings {
             Some(("enable", rest)) if is_meant(rest) => Some(means_the_same(value, "1")),
             _ => is_meant(name).then(|| means_the_same(value, "1")),
         });
-        found.unwrap_or(false)
+        found.unwrap_or(self.options.runs_events)
     }
 
     /// The options of a server. Later ones win.
@@ -326,32 +238,37 @@ impl Settings {
                     .concat(),
             )
         } else {
-            // A writer may replicate from a server outside the cluster.
-            (&[][..], vec![("log_slave_updates", "1")])
+            (&[][..], self.options.writer.to_vec())
         };
-        let audits = given.clone().any(|(name, _)| name.starts_with(AUDIT[0].1))
-            && !given
-                .clone()
-                .any(|(name, value)| name.starts_with("plugin_load") && value.contains(AUDIT[0].1));
-        let defaults = DEFAULTS
+        let is_audited = |[(_, plugin), _]: &[(&str, &str); 2]| {
+            given.clone().any(|(name, _)| name.starts_with(plugin))
+                && !given
+                    .clone()
+                    .any(|(name, value)| name.starts_with("plugin_load") && value.contains(plugin))
+        };
+        let audit = self.options.audit.filter(is_audited).into_iter().flatten();
+        let defaults = self
+            .options
+            .defaults
             .iter()
             .chain(defaults)
-            .chain(AUDIT.iter().filter(|_| audits))
             .copied()
+            .chain(audit)
             .filter(|(name, _)| is_in(series, name));
-        let fixed = fixed().filter(|(name, _)| is_in(series, name));
-        let all =
-            defaults.chain(given.filter(|(name, _)| applies(name))).chain(fixed).chain(of_role);
-        all.chain([(LOG_SIZE, log_bytes.as_str()), ("relay_log", "relay")]).map(option).collect()
+        let log = self.options.log_size.map(|name| (name, log_bytes.as_str()));
+        let all = defaults
+            .chain(given.clone().filter(|(name, _)| applies(name)))
+            .chain(fixed(series))
+            .chain(of_role);
+        all.chain(log).chain([("relay_log", "relay")]).map(option).collect()
     }
 
     /// The options of the server that creates the system tables.
     pub fn creation_arguments(&self, series: &str) -> Vec<String> {
         let lasting = ["lower_case_table_names", "character_set_server", "collation_server"];
         let given = lasting.into_iter().filter_map(|name| Some((name, self.get(name)?)));
-        let innodb = fixed().filter(|(name, _)| name.starts_with("innodb_") && is_in(series, name));
-        let own = [("character_set_server", "utf8mb4"), (LOG_SIZE, "8M")];
-        own.into_iter().chain(given).chain(innodb).map(option).collect()
+        let innodb = fixed(series).filter(|(name, _)| name.starts_with("innodb_"));
+        self.options.creation.iter().copied().chain(given).chain(innodb).map(option).collect()
     }
 }
 
@@ -363,17 +280,18 @@ pub fn layers<'a>(
 ) -> [Vec<(String, String)>; 3] {
     let owned = |(name, value): (&str, &str)| (normalized(name), value.to_owned());
     let exists = |(name, _): &(&str, &str)| is_in(series, name);
-    let log = (LOG_SIZE.to_owned(), LOG_BYTES_DEFAULT.to_string());
-    let defaults = DEFAULTS.iter().copied().filter(exists).map(owned).chain([log]);
+    let options = &dialect::of_version(series).options;
+    let log = options.log_size.map(|name| (name.to_owned(), LOG_BYTES_DEFAULT.to_string()));
+    let defaults = options.defaults.iter().copied().filter(exists).map(owned).chain(log);
     let given: Vec<_> = given.map(owned).collect();
     let has_binlog = keeps_binlog(given.iter().map(|(name, value)| (&**name, &**value)));
-    let fixed =
-        fixed().filter(exists).filter(|(name, _)| has_binlog || !BINLOG_SWITCHES.contains(name));
+    let fixed = fixed(series).filter(|(name, _)| has_binlog || !BINLOG_SWITCHES.contains(name));
     [defaults.collect(), given, fixed.map(owned).collect()]
 }
 
-fn fixed<'a>() -> impl Iterator<Item = (&'a str, &'a str)> {
-    FIXED.iter().map(|(name, value, ..)| (*name, *value))
+fn fixed<'a>(series: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let all = dialect::of_version(series).options.fixed.iter();
+    all.map(|(name, value, ..)| (*name, *value)).filter(|(name, _)| is_in(series, name))
 }
 
 fn option((name, value): (&str, &str)) -> String {
@@ -381,16 +299,23 @@ fn option((name, value): (&str, &str)) -> String {
 }
 
 fn is_in(series: &str, name: &str) -> bool {
-    ONLY_IN.iter().all(|(only, names)| *only == series || names.split(' ').all(|own| own != name))
+    dialect::of_version(series)
+        .options
+        .only_in
+        .iter()
+        .all(|(only, names)| *only == series || names.split(' ').all(|own| own != name))
 }
 
 /// The variables that `SET` must refuse.
 pub(crate) fn locked(series: &str, is_replica: bool) -> Vec<&'static str> {
-    let dynamic =
-        FIXED.iter().filter(|(name, _, change, _)| *change == AtRunTime && is_in(series, name));
+    let options = &dialect::of_version(series).options;
+    let dynamic = options
+        .fixed
+        .iter()
+        .filter(|(name, _, change, _)| *change == Change::AtRunTime && is_in(series, name));
     let of_role =
         ON_REPLICAS.iter().map(|(name, _)| *name).chain([ROW_FORMAT]).filter(|_| is_replica);
-    dynamic.map(|(name, ..)| *name).chain([LOG_SIZE]).chain(of_role).collect()
+    dynamic.map(|(name, ..)| *name).chain(options.log_size).chain(of_role).collect()
 }
 
 #[cfg(test)]
@@ -419,6 +344,27 @@ mod tests {
         ] {
             let error = check(name, value).expect_err(name).to_string();
             assert!(error.contains(name), "{error}");
+        }
+    }
+
+    #[test]
+    fn mysql_has_its_own_fixed_and_reserved_settings() {
+        for (name, value) in [
+            ("innodb_redo_log_encrypt", "ON"),
+            ("loose-innodb-doublewrite", "DETECT_ONLY"),
+            ("skip_innodb_log_checksums", "1"),
+            ("disabled_storage_engines", ""),
+            ("innodb_directories", "/tmp"),
+            ("persisted_globals_load", "ON"),
+            ("innodb_log_file_size", "8M"),
+        ] {
+            let error = check_for("8.4", name, value).expect_err(name).to_string();
+            assert!(error.contains(name), "{error}");
+        }
+        for (name, value) in
+            [("innodb_undo_log_truncate", "1"), ("gtid_mode", "ON"), ("innodb_doublewrite", "0")]
+        {
+            check_for("9.7", name, value).expect(name);
         }
     }
 

@@ -16,6 +16,7 @@ use anyhow::{Context as _, bail};
 use daemon::DaemonMetrics;
 use daemon::activation::Stamp;
 use daemon::maintenance::Command;
+use mysql_seam::images::MysqlEvent;
 use mysql_seam::{Board, Event, Note};
 use types::{Lsn, WRITER_LEAD_BYTES_MAX};
 use volume::VolumeLog;
@@ -169,6 +170,10 @@ impl Shipper {
                 if let Some(note) = Note::decode(frame) {
                     tracker.take(note, translator.end(), noticed);
                     translator.set_activity(tracker.activity)?;
+                    continue;
+                }
+                if let Some(event) = MysqlEvent::decode(frame) {
+                    translator.mysql_event(catalog, event)?;
                     continue;
                 }
                 let event = Event::decode(frame).context("unknown event")?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use daemon::CacheStats;
+use innodb::Flavor;
 use innodb::keys::{self, CHUNK_BYTES, Key};
 use innodb::log::PageId;
 use link::Party;
@@ -113,6 +114,9 @@ impl Storage {
     /// Reads the catalog.
     pub fn with_catalog(self) -> anyhow::Result<Storage> {
         self.scan(keys::catalog(), &mut |key, content| lock(&self.catalog).load(&key, &content))?;
+        self.scan(keys::all_counters(), &mut |_, content| {
+            lock(&self.catalog).load_counters(&content)
+        })?;
         Ok(self)
     }
 
@@ -208,6 +212,7 @@ impl Storage {
     /// storage until `stop` says otherwise.
     pub fn pages(&self, ids: &[PageId], stop: Stop<'_>) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
         let by_group = self.by_group(ids);
+        let flavor = lock(&self.catalog).flavor;
         let batches = by_group.iter().flat_map(|(group, indexes)| {
             indexes.chunks(BATCH_PAGES).map(move |batch| (*group, batch))
         });
@@ -217,7 +222,7 @@ impl Storage {
             while let Some((group, batch)) = batches.get(next.fetch_add(1, Relaxed)) {
                 let keys: Vec<_> = batch.iter().map(|at| Key::Page(ids[*at]).encode()).collect();
                 for (index, page) in batch.iter().zip(self.read(*group, &keys, stop)?) {
-                    let page = page.map(|page| sealed(ids[*index], &page)).transpose()?;
+                    let page = page.map(|page| sealed(flavor, ids[*index], &page)).transpose()?;
                     lock(&pages)[*index] = page;
                 }
             }
@@ -295,10 +300,10 @@ impl Storage {
     }
 }
 
-fn sealed(id: PageId, stored: &[u8]) -> anyhow::Result<Vec<u8>> {
+fn sealed(flavor: Flavor, id: PageId, stored: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut page = stored.to_vec();
     if !page.is_empty() {
-        innodb::page::seal(id, &mut page).with_context(|| format!("storage has a wrong {id:?}"))?;
+        flavor.seal(id, &mut page).with_context(|| format!("storage has a wrong {id:?}"))?;
     }
     Ok(page)
 }

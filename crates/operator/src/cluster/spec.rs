@@ -219,6 +219,7 @@ impl Spec {
     pub fn choose_engine(&self, installed: &[EngineVersion]) -> Result<EngineVersion, Condition> {
         let fits = |engine: &&EngineVersion| {
             self.accepts(engine)
+                && (self.version.is_some() || !engine.profile().needs_version)
                 && (self.engine.is_some() || admin::engines::of(engine).is_default())
         };
         installed.iter().rfind(fits).cloned().ok_or_else(|| {

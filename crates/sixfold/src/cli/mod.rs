@@ -65,7 +65,7 @@ use crate::commands::verify_redo::args::VerifyRedoArgs;
 use crate::commands::verify_volume::args::VerifyVolumeArgs;
 use crate::commands::volume::args::VolumeCommand;
 
-/// Aurora-style storage for stock PostgreSQL and MariaDB: six copies in three zones, four to commit.
+/// Aurora-style storage for stock PostgreSQL, MySQL and MariaDB: six copies in three zones, four to commit.
 #[derive(Debug, Parser)]
 #[command(
     name = "sixfold",

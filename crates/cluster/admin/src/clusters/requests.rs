@@ -389,7 +389,9 @@ fn engine(control: &Client, name: &str, options: &CreateOptions) -> anyhow::Resu
     }
     let engine = options.engine.to_ascii_lowercase();
     let engine = EngineProfile::named(&engine).map_or(&*engine, |known| known.name);
-    let oldest = installed_engines(control)?.into_iter().find(|installed| installed.name == engine);
+    let oldest = installed_engines(control)?
+        .into_iter()
+        .find(|installed| installed.name == engine && !installed.profile().needs_version);
     // The control plane explains an engine that is not installed.
     let version = options.engine_version.clone().unwrap_or(oldest.unwrap_or_default().version);
     Ok(EngineVersion::new(engine, &version))

@@ -81,7 +81,7 @@ pub(crate) fn find(control: &Client, wanted: &str, version: Option<&str>) -> Res
     let mut named = all.iter().filter(|engine| name(engine).eq_ignore_ascii_case(wanted));
     let found = match version {
         Some(version) => named.rfind(|engine| stands_for(version, engine)),
-        None => named.next(),
+        None => named.find(|engine| !engine.profile().needs_version),
     };
     let found = found.ok_or_else(|| {
         let version = version.map(|it| format!(" with EngineVersion {}", abbreviate(it, 40)));

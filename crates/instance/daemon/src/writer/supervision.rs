@@ -24,6 +24,11 @@ pub trait WriterServer {
     /// What the log calls it.
     const NAME: &'static str;
 
+    /// The same, for an engine that has several servers.
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
     /// The epoch that it writes in.
     fn epoch(&self) -> u64;
     /// Sets what its heartbeats say.
@@ -79,7 +84,7 @@ pub fn declare_ready(
 
 /// Watches a ready server until its role ends. The caller kills whatever is left of it then.
 pub fn supervise<S: WriterServer>(server: &mut S) -> anyhow::Result<End> {
-    let (name, epoch) = (S::NAME, server.epoch());
+    let (name, epoch) = (server.name(), server.epoch());
     let (mut was_lease_over, mut retirement) = (false, None);
     let reason = loop {
         let exit = server.watch();

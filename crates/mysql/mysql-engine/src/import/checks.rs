@@ -40,7 +40,8 @@ pub(super) fn inspect(
         "the source runs {release}, and an import needs MariaDB 10.5 or later; load a dump instead"
     );
     let least = own.max(replaced.and_then(|replaced| series(&replaced.version)));
-    let programs = crate::programs::installed().find(|programs| series(programs.series()) >= least);
+    let programs = crate::programs::installed()
+        .find(|programs| programs.name() == "MariaDB" && series(programs.series()) >= least);
     let programs = programs.with_context(|| format!("the source runs {release}, and this host has no supported MariaDB as new as it and the volume"))?;
     programs.tool("mariadb-binlog")?;
     check_privileges(remote)?;

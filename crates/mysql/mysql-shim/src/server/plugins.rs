@@ -10,6 +10,7 @@ pub const DAEMON: c_int = 3;
 pub const INFORMATION_SCHEMA: c_int = 4;
 /// The closest of the three licences that a plugin can name.
 const PERMISSIVE: c_int = 2;
+const FOR_AURORA: &CStr = c"For clients of Amazon Aurora";
 const STABLE: c_uint = 5;
 /// A string that neither `SET` nor an option can change.
 const CONSTANT_STRING: c_int = 0x5 | 0x200 | 0x800;
@@ -36,13 +37,27 @@ pub struct Plugin {
 
 /// A plugin's global variable.
 #[repr(C)]
-struct PluginVariable {
+pub struct PluginVariable {
     flags: c_int,
     name: *const c_char,
     description: *const c_char,
     callbacks: [*const c_void; 2],
     value: *mut c_void,
     default: *const c_char,
+}
+
+/// The list of a plugin's variables, each a name and a constant value. Both servers have this layout.
+pub fn constants(constants: &[(&'static CStr, &'static CStr)]) -> *const *mut PluginVariable {
+    let variable = |(name, value): &(&CStr, &CStr)| PluginVariable {
+        flags: CONSTANT_STRING,
+        name: name.as_ptr(),
+        description: FOR_AURORA.as_ptr(),
+        callbacks: [null(); 2],
+        value: Box::into_raw(Box::new(value.as_ptr())).cast(),
+        default: value.as_ptr(),
+    };
+    let variables = constants.iter().map(variable).map(Box::new).map(Box::into_raw);
+    variables.chain([null_mut()]).collect::<Vec<_>>().leak().as_ptr()
 }
 
 impl Plugin {
@@ -52,28 +67,18 @@ impl Plugin {
         name: &'static CStr,
         constants: &[(&'static CStr, &'static CStr)],
     ) -> Plugin {
-        let description = c"For clients of Amazon Aurora".as_ptr();
-        let variable = |(name, value): &(&CStr, &CStr)| PluginVariable {
-            flags: CONSTANT_STRING,
-            name: name.as_ptr(),
-            description,
-            callbacks: [null(); 2],
-            value: Box::into_raw(Box::new(value.as_ptr())).cast(),
-            default: value.as_ptr(),
-        };
-        let variables = constants.iter().map(variable).map(Box::new).map(Box::into_raw);
         Plugin {
             kind,
             descriptor: &0x100,
             name: name.as_ptr(),
             author: c"Sixfold".as_ptr(),
-            description,
+            description: FOR_AURORA.as_ptr(),
             licence: PERMISSIVE,
             start: None,
             stop: null(),
             version: 0x100,
             counters: null(),
-            variables: variables.chain([null_mut()]).collect::<Vec<_>>().leak().as_ptr(),
+            variables: self::constants(constants),
             version_text: c"1.0".as_ptr(),
             maturity: STABLE,
         }
@@ -89,11 +94,20 @@ unsafe fn until<T: Copy>(first: *const T, is_end: fn(&T) -> bool) -> impl Iterat
 
 /// Only before the server's `main`.
 pub fn add(plugins: &[Plugin]) {
+    // SAFETY: this is MariaDB's layout.
+    unsafe { append_built_in(plugins, |plugin| plugin.descriptor.is_null()) };
+}
+
+/// The same for either server.
+///
+/// # Safety
+/// `T` is the server's declaration of a plugin, and `is_end` holds for all zeros.
+pub unsafe fn append_built_in<T: Copy>(plugins: &[T], is_end: fn(&T) -> bool) {
     // SAFETY: an array of arrays of plugins, which nothing has read yet. All zeros end an array.
     unsafe {
-        let list: *mut *const Plugin = required(c"mysql_mandatory_plugins");
+        let list: *mut *const T = required(c"mysql_mandatory_plugins");
         let last = list.add(until(list, |array| array.is_null()).count() - 1);
-        let all = until(*last, |plugin| plugin.descriptor.is_null()).chain(plugins.iter().copied());
+        let all = until(*last, is_end).chain(plugins.iter().copied());
         *last = all.chain([std::mem::zeroed()]).collect::<Vec<_>>().leak().as_ptr();
     }
 }

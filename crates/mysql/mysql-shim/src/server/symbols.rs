@@ -11,7 +11,7 @@ use crate::support::fatal;
 pub unsafe fn required<T: Copy>(name: &CStr) -> T {
     // SAFETY: the caller's promise.
     let found = unsafe { interpose::symbol(name) };
-    found.unwrap_or_else(|| fatal(&format!("this build of MariaDB does not export {name:?}")))
+    found.unwrap_or_else(|| fatal(&format!("this build of the server does not export {name:?}")))
 }
 
 /// Declares functions of the server, which are looked up at their first call.

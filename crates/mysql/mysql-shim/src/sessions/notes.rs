@@ -138,7 +138,7 @@ pub(super) fn end(shim: &Shim, only: Option<usize>) {
     NOTED.with(|noted| noted.0.set(None));
     shim.stream.sender().note(Note::End(thread()));
     // With a thread pool, another thread may send the reply.
-    shim.stream.sync_own();
+    shim.stream.sync_own(false);
     for _ in (0..QUIET_WAIT_MS).take_while(|_| shim.board.wants_quiet.load(Relaxed)) {
         ipc::sys::sleep(1);
     }

@@ -42,6 +42,11 @@ pub fn refuse(code: u32, message: &'static str) -> c_int {
     libc::EPERM
 }
 
+/// The reason for the last file call that this thread's statement was refused.
+pub fn take() -> Option<(u32, &'static str)> {
+    REFUSAL.take()
+}
+
 pub fn on_create(fd: c_int, path: &[u8]) {
     DEFINITION.set(path.ends_with(b".frm").then(|| (fd, path.to_vec())));
 }
@@ -62,7 +67,7 @@ unsafe extern "C" fn report(code: c_uint, message: *const c_char, flags: c_ulong
     let Some(server_report) = SERVER_REPORT.get() else { return };
     // SAFETY: it is called only for an error, whose message is terminated.
     let said = || unsafe { CStr::from_ptr(message) }.to_bytes();
-    let improve = |session: Session| match REFUSAL.take() {
+    let improve = |session: Session| match take() {
         Some((code, text)) => Some((code, CString::new(text).ok()?)),
         None => Some((code, CString::new(explain(code, said(), || session.statement())?).ok()?)),
     };

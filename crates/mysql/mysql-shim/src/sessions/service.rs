@@ -4,7 +4,6 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 use std::io;
-use std::os::fd::{AsRawFd as _, FromRawFd as _};
 use std::os::unix::net::UnixStream;
 use std::ptr::null_mut;
 use std::slice;
@@ -12,21 +11,17 @@ use std::sync::atomic::{Ordering::Acquire, fence};
 
 use mysql_seam::peers::Caller;
 use mywire::packet::ServerError;
-use mywire::server::{Column, Connection, Reply};
+use mywire::server::{Column, Reply};
 
 use super::generated;
 use super::phase::{self, Phase};
+use crate::admin_socket::{self, Sql};
 use crate::server::accounts;
 use crate::server::symbols::{Session, functions, required, version};
 use crate::shim::Shim;
 use crate::support::spawn;
 
 type Handle = *mut c_void;
-
-const QUIT: u8 = 1;
-const USE: u8 = 2;
-const QUERY: u8 = 3;
-const PING: u8 = 14;
 
 /// A column in the client library's form.
 #[repr(C)]
@@ -86,7 +81,7 @@ fn is_stopping() -> bool {
     is_set(c"abort_loop")
 }
 
-/// Serves the socket once the server has started. Only the server's own user can reach it.
+/// Serves the socket once the server has started.
 pub fn start(shim: &'static Shim) {
     spawn(move || {
         while !is_set(c"mysqld_server_started") {
@@ -106,27 +101,17 @@ pub fn start(shim: &'static Shim) {
                 Some((SESSION.get()?, value.and_then(|bytes| String::from_utf8(bytes).ok())))
             });
         });
-        loop {
-            // SAFETY: no address is asked for. The C library's name would lead to this library.
-            let fd = unsafe {
-                libc::syscall(libc::SYS_accept4, shim.service, 0usize, 0usize, libc::SOCK_CLOEXEC)
-            };
-            if fd < 0 {
-                ipc::sys::sleep(20);
-                continue;
-            }
-            // SAFETY: the descriptor is new.
-            let socket = unsafe { UnixStream::from_raw_fd(fd as c_int) };
-            if !is_stopping() {
-                spawn(move || run(shim, socket));
-            }
-        }
+        admin_socket::accept_all(shim, run)
     });
 }
 
 fn run(shim: &Shim, socket: UnixStream) {
-    // SAFETY: the handle is this thread's. An error means that the client has gone.
-    in_session(|handle| _ = unsafe { serve(shim, handle, socket) });
+    if !is_stopping() {
+        // An error means that the client has gone.
+        in_session(|handle| {
+            _ = admin_socket::serve(shim, &socket, version(), &mut Local { shim, handle })
+        });
+    }
 }
 
 /// Once on a thread.
@@ -150,56 +135,45 @@ fn in_session(work: impl FnOnce(Handle)) {
     }
 }
 
-/// # Safety
-/// `handle` is this thread's connection.
-unsafe fn serve(shim: &Shim, handle: Handle, socket: UnixStream) -> io::Result<()> {
-    let mut client = Connection::accept(&socket, version(), &[b'-'; 20], None)?;
-    loop {
-        shim.stream.sync_own();
-        client.flush()?;
-        // A server that shuts down waits for this thread.
-        while !ipc::descriptor::is_readable(socket.as_raw_fd(), 100) {
-            if is_stopping() {
-                return Ok(());
-            }
-        }
-        let command = client.command()?;
-        let text = match command.split_first().filter(|_| !is_stopping()) {
-            None | Some((&QUIT, _)) => return Ok(()),
-            Some((&QUERY, text)) => text.to_vec(),
-            Some((&USE, name)) => {
-                format!("USE {}", mywire::identifier(&String::from_utf8_lossy(name))).into()
-            }
-            Some((&PING, _)) => Vec::new(),
-            Some((&Caller::COMMAND, request)) if shim.setup.is_replica => {
-                // SAFETY: the caller's promise.
-                let reply = unsafe { query_as_caller(handle, request) };
-                client.reply(&reply.ok_or(io::ErrorKind::InvalidData)?, false);
-                return client.flush();
-            }
-            Some(_) => {
-                let message = "This socket takes only text queries".to_owned();
-                client.reply(&Reply::Error(ServerError { code: 1047, message }), false);
-                continue;
-            }
-        };
-        let mut statements = mywire::sql::statements(&text).into_iter().peekable();
-        loop {
-            // SAFETY: the caller's promise.
-            let reply = unsafe { query(handle, statements.next().unwrap_or(b"DO 0")) };
-            let has_more = statements.peek().is_some() && !matches!(reply, Reply::Error(_));
-            client.reply(&reply, has_more);
-            if !has_more {
+/// This thread's connection.
+struct Local<'a> {
+    shim: &'a Shim,
+    handle: Handle,
+}
+
+impl Sql for Local<'_> {
+    fn is_stopping(&self) -> bool {
+        is_stopping()
+    }
+
+    fn run(&mut self, text: &[u8]) -> Vec<Reply> {
+        let (mut statements, mut replies) = (mywire::sql::statements(text), Vec::new());
+        statements.extend(statements.is_empty().then_some(&b"DO 0"[..]));
+        for statement in statements {
+            // SAFETY: the handle is this thread's.
+            replies.push(unsafe { query(self.handle, statement) });
+            if let Some(Reply::Error(_)) = replies.last() {
                 break;
             }
         }
+        replies
+    }
+
+    fn last_command(&mut self, command: &[u8]) -> Option<io::Result<Reply>> {
+        let request =
+            command.strip_prefix(&[Caller::COMMAND]).filter(|_| self.shim.setup.is_replica)?;
+        // SAFETY: the handle is this thread's.
+        Some(
+            unsafe { query_as_caller(self.handle, request) }
+                .ok_or(io::ErrorKind::InvalidData.into()),
+        )
     }
 }
 
 /// Runs a statement for a client of another server of this replica. The session must end afterwards.
 ///
 /// # Safety
-/// As for [`serve`].
+/// `handle` is this thread's connection.
 unsafe fn query_as_caller(handle: Handle, request: &[u8]) -> Option<Reply> {
     let (caller, statement) = Caller::decode(request)?;
     // SAFETY: the caller's promise.
@@ -207,7 +181,7 @@ unsafe fn query_as_caller(handle: Handle, request: &[u8]) -> Option<Reply> {
 }
 
 /// # Safety
-/// As for [`serve`].
+/// `handle` is this thread's connection.
 unsafe fn query(handle: Handle, statement: &[u8]) -> Reply {
     // SAFETY: the caller's promise.
     unsafe {

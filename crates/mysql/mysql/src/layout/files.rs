@@ -1,4 +1,4 @@
-//! Copies the files that are not tablespaces from the volume. Of the binary logs, only the newest delays the server's
+//! Copies the files that are not tablespaces from the volume. Of the binary logs, only those that the server reads delay its
 //! start; the others follow while it runs (rule M9).
 
 use std::cmp::Reverse;
@@ -21,6 +21,7 @@ use mysql_seam::{Board, binlog_number};
 use types::PageKey;
 
 use crate::catalog::lock;
+use crate::dialect;
 use crate::storage::Storage;
 
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -65,6 +66,7 @@ pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<(Copied, OldBinlog
     let catalog = lock(&storage.catalog);
     let (left_out, files): (Vec<_>, Vec<_>) =
         catalog.files.clone().into_iter().partition(|(path, _)| (catalog.left_out)(path));
+    let dialect = dialect::of(catalog.flavor);
     drop(catalog);
     let (mut paths, mut binlogs) = (HashMap::new(), Vec::new());
     for (path, file) in &files {
@@ -78,6 +80,9 @@ pub fn copy(data: &Path, storage: &Storage) -> anyhow::Result<(Copied, OldBinlog
     }
     binlogs.sort_unstable();
     binlogs.pop();
+    if dialect.reads_oldest_binlog && !binlogs.is_empty() {
+        binlogs.remove(0);
+    }
 
     let old = binlogs.iter().map(|(_, file, _)| *file);
     let skipped: BTreeSet<u64> = old.chain(left_out.iter().map(|(_, file)| *file)).collect();

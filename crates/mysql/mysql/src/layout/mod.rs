@@ -2,6 +2,7 @@
 //! to apply. The server finds it as it would after a crash, and recovers transactions and DDL itself.
 
 mod files;
+mod log;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -13,12 +14,16 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use daemon::directory;
 pub use files::{FilledBinlogs, OldBinlogs, path_in};
-use innodb::log::{FreshLog, PageId};
-use innodb::page::{self, PAGE_BYTES};
+use innodb::Flavor;
+use innodb::log::PageId;
+use innodb::page::PAGE_BYTES;
+use log::StartingLog;
 use mysql_seam::checksums::PageChecksum;
+use mysql_seam::files::{Role, role};
 use mysql_seam::inventory::{CachedSpace, Inventory};
 
-use crate::catalog::lock;
+use crate::catalog::{UNNAMED, lock};
+use crate::dialect;
 use crate::storage::{Stop, Storage};
 
 /// The data directory, below the instance's.
@@ -31,16 +36,15 @@ pub const RUN: &str = "run";
 pub(crate) const INSTALLED: &str = "new";
 /// Has a folder for each server of a replica, which looks like an instance's directory.
 const SERVERS: &str = "servers";
-/// The server reads this many pages of every tablespace when it starts, and most of the system tablespace's first.
-const FIRST_PAGES: u32 = 4;
-const FIRST_SYSTEM_PAGES: u32 = 768;
+/// No tablespace has fewer pages.
+const FILE_PAGES_MIN: u32 = 4;
 /// Tablespaces whose first pages are in memory at once.
 const SPACES_AT_ONCE: usize = 128;
 
 pub struct Layout {
-    pub log: FreshLog,
+    pub log: StartingLog,
     pub spaces: Vec<(u32, Vec<u8>)>,
-    /// Tablespaces that were announced for a path that was taken. The server never created them.
+    /// Tablespaces that were announced for a path that was taken, or had no path yet. The server never wrote to their files.
     pub stillborn: Vec<u32>,
     pub old_binlogs: OldBinlogs,
     /// What was written, for the preload library to check its reads against.
@@ -92,7 +96,7 @@ pub fn build(
     }
     let (mut by_path, mut stillborn) = (BTreeMap::new(), Vec::new());
     for (id, space) in &lock(&storage.catalog).spaces {
-        if *by_path.entry(space.path.clone()).or_insert(*id) != *id {
+        if space.path == UNNAMED || *by_path.entry(space.path.clone()).or_insert(*id) != *id {
             stillborn.push(*id);
         }
     }
@@ -105,12 +109,7 @@ pub fn build(
         }
         copied.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
-    let logged = spaces.iter().filter(|(id, _)| *id != 0);
-    let logged: Vec<_> = logged.map(|(id, path)| (*id, [&b"./"[..], &path[..]].concat())).collect();
-    let log =
-        FreshLog::new(innodb_lsn, log_bytes, logged.iter().map(|(id, path)| (*id, &path[..])));
-    let file = files::create(&data, b"ib_logfile0")?;
-    file.write_all_at(&log.bytes, 0).and_then(|()| file.set_len(log_bytes))?;
+    let log = log::create(&data, &mut lock(&storage.catalog), &spaces, innodb_lsn, log_bytes)?;
     let inventory = Inventory { log: log.bytes.clone(), spaces: cached, files: copied };
     Ok(Layout { log, spaces, stillborn, old_binlogs, inventory })
 }
@@ -122,7 +121,8 @@ fn create_spaces(
     stop: Stop<'_>,
 ) -> anyhow::Result<Vec<CachedSpace>> {
     let mut created = Vec::new();
-    let first_pages = |space: u32| 0..if space == 0 { FIRST_SYSTEM_PAGES } else { FIRST_PAGES };
+    let flavor = lock(&storage.catalog).flavor;
+    let first_pages = |space: u32| 0..(dialect::of(flavor).pages_read_at_start)(space);
     let ids = |&(space, _): &(u32, _)| first_pages(space).map(move |page| PageId { space, page });
     let mut pages =
         storage.pages(&spaces.iter().flat_map(ids).collect::<Vec<_>>(), stop)?.into_iter();
@@ -130,12 +130,12 @@ fn create_spaces(
         let pages: Vec<_> = pages.by_ref().take(first_pages(*space).len()).collect();
         let name = || path.escape_ascii().to_string();
         let first = pages[0].as_ref().with_context(|| format!("{} has no first page", name()))?;
-        let size = page::space_pages(first).with_context(name)?.max(FIRST_PAGES);
+        let size = flavor.file_pages(first).with_context(name)?.max(FILE_PAGES_MIN);
         lock(&storage.catalog).note_size(*space, size);
         let file = files::create(data, path)?;
         let length = u64::from(size) * PAGE_BYTES as u64;
         file.set_len(length).with_context(name)?;
-        let later = if *space == 0 { undo::read_at_start(&pages) } else { Vec::new() };
+        let later = if *space == 0 { undo::read_at_start(flavor, &pages) } else { Vec::new() };
         let later = later.iter().map(|id| id.page).zip(storage.pages(&later, stop)?);
         let mut cached = CachedSpace { id: *space, length, pages: Vec::new() };
         for (number, page) in (0u32..).zip(pages).chain(later) {
@@ -151,29 +151,27 @@ fn create_spaces(
 }
 
 /// The paths of everything in a data directory that belongs to the volume, parents first. A directory's ends with a slash.
-pub fn list(data: &Path) -> std::io::Result<Vec<Vec<u8>>> {
+pub fn list(data: &Path, flavor: Flavor) -> std::io::Result<Vec<Vec<u8>>> {
     let (mut found, mut unread) = (Vec::new(), vec![Vec::<u8>::new()]);
     while let Some(directory) = unread.pop() {
         for entry in fs::read_dir(path_in(data, &directory))? {
             let entry = entry?;
             let mut path = [&directory[..], entry.file_name().as_bytes()].concat();
-            if path == mysql_seam::files::SCRATCH {
+            if !matches!(role(flavor, &path), Role::Space | Role::Carried) {
                 continue;
             }
             if entry.file_type()?.is_dir() {
                 path.push(b'/');
                 unread.push(path.clone());
             }
-            if !matches!(&path[..], b"ib_logfile0" | b"ibtmp1") {
-                found.push(path);
-            }
+            found.push(path);
         }
     }
     Ok(found)
 }
 
-pub fn is_space(path: &[u8]) -> bool {
-    path == b"ibdata1" || path.ends_with(b".ibd")
+pub fn is_space(flavor: Flavor, path: &[u8]) -> bool {
+    role(flavor, path) == Role::Space
 }
 
 #[cfg(test)]

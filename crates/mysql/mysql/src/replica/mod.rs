@@ -5,7 +5,7 @@
 //! on a new pin, and lets the first drain.
 //!
 //! Reading order: `binlog`, `statements`, `tail`, `stream` and `feed` (the log's way from storage to a server), `pin`,
-//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `region`, `servers` and `audit`.
+//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `region`, `servers`, `audit` and `standby`.
 
 mod audit;
 mod binlog;
@@ -18,6 +18,7 @@ mod port;
 mod region;
 mod retire;
 mod servers;
+mod standby;
 mod statements;
 mod stream;
 mod tail;
@@ -83,6 +84,10 @@ pub fn run(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<End> {
 
 /// Returns why its servers have ended. It waits for a writer that keeps a binary log, and can be promoted meanwhile.
 fn serve(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<anyhow::Error> {
+    if !host.programs.dialect().has_readers {
+        let Err(why) = standby::run(host, heartbeat);
+        return Ok(why);
+    }
     let mut is_said = false;
     loop {
         let port = Port::open(host.config)?;
@@ -111,7 +116,7 @@ fn start_audit(host: &Host<'_>, heartbeat: &Arc<ReplicaHeartbeat<Pins>>) -> std:
         shared: Arc::clone(&host.shared),
         counters: host.audit.clone(),
     };
-    if audit.interval.is_zero() {
+    if audit.interval.is_zero() || !host.programs.dialect().has_readers {
         return Ok(());
     }
     std::thread::Builder::new().name("audit".to_owned()).spawn(|| audit.run()).map(drop)

@@ -1,4 +1,4 @@
-//! The MariaDB process: its descriptors and its page misses. It dies with the daemon. `spawn` has its command line,
+//! The server process: its descriptors and its page misses. It dies with the daemon. `spawn` has its command line,
 //! `session` the daemon's sessions in it, `local` the daemon's reads of its files, and `carry` the cache that it inherits.
 
 mod carry;
@@ -29,10 +29,11 @@ pub use option_file::pass_options;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use session::{ADMIN_SOCKET, LOGIN, numbered};
-pub use session::{Reconnecting, SOCKET, Session, connect, define_account, in_run, listen_in_run};
+pub use session::{Reconnecting, SOCKET, Session, connect, in_run, listen_in_run};
 use spawn::{PID_FILE, spawn};
 pub use spawn::{Role, die_with_parent};
 
+use crate::dialect::Dialect;
 use crate::host::Host;
 use crate::layout::{self, DATA, FilledBinlogs, Layout, RUN};
 use crate::settings;
@@ -51,6 +52,7 @@ const RUN_FILES: [&str; 3] = [SOCKET, ADMIN_SOCKET, PID_FILE];
 pub struct Server {
     child: Child,
     dir: PathBuf,
+    dialect: &'static Dialect,
     locked: Vec<&'static str>,
     /// Among the servers of a replica.
     pub number: Option<u64>,
@@ -103,8 +105,9 @@ impl Server {
         .into_iter()
         .chain(sockets)
         .collect();
-        let has_binlog = crate::catalog::lock(&storage.catalog).has_binlog();
-        let child = spawn(host, &data, (role, has_binlog), inherited)
+        let manifest = crate::catalog::lock(&storage.catalog).manifest.clone();
+        let manifest = manifest.context("the volume holds no database")?;
+        let child = spawn(host, &data, role, &manifest, inherited)
             .with_context(|| format!("cannot start {}", host.programs.server.display()))?;
         drop(theirs);
         crate::catalog::lock(&host.shared.servers).push((child.id(), Arc::downgrade(&board)));
@@ -115,6 +118,7 @@ impl Server {
         let server = Server {
             child,
             dir: dir.clone(),
+            dialect: host.programs.dialect(),
             locked,
             number,
             clients: Arc::new(clients),
@@ -126,17 +130,17 @@ impl Server {
             is_replica,
             compares_writes: host.config.evict_everything,
             cache_pages: host.config.cache_size / PAGE_BYTES as u64,
-            first_lsn: layout.log.ring.first_lsn,
-            log_bytes: layout.log.ring.file_bytes,
-            next_lsn: layout.log.next_lsn,
+            first_lsn: layout.log.first,
+            log_bytes: layout.log.file_bytes,
+            next_lsn: layout.log.next,
             directory: data.into_os_string().into_encoded_bytes(),
             locked: server.locked.join(",").into_bytes(),
             spaces: layout.spaces,
         };
-        stream.write_all(&setup.encode()).context("MariaDB exited at once")?;
+        stream.write_all(&setup.encode()).context("the server exited at once")?;
         send_frame(stream.as_raw_fd(), &layout.inventory.encode())
             .map_err(std::io::Error::from_raw_os_error)
-            .context("MariaDB exited at once")?;
+            .context("the server exited at once")?;
         for socket in ours {
             let (storage, alive) = (Arc::clone(storage), watched.clone());
             let binlogs = Arc::clone(&layout.old_binlogs.filled);
@@ -193,23 +197,23 @@ impl Server {
         check: &mut dyn FnMut() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         // The login blocks until the server has started.
-        let mut attempt = None;
+        let (mut attempt, dialect, name) = (None, self.dialect, self.dialect.name);
         let (begun, mut explained) = (Instant::now(), Instant::now());
         loop {
             check()?;
             if let Some(status) = self.exit() {
                 if let Some((_, place)) = self.board.damage() {
-                    bail!("MariaDB did not start, because the disk has failed at {place}");
+                    bail!("{name} did not start, because the disk has failed at {place}");
                 }
                 bail!(
-                    "MariaDB did not start ({status}); the instance's log has the reason, which is \
+                    "{name} did not start ({status}); the instance's log has the reason, which is \
                      often an unknown or invalid parameter"
                 );
             }
             let thread = attempt.take().unwrap_or_else(|| {
                 let (session, locked, board) =
                     (self.session(), self.locked.clone(), Arc::clone(&self.board));
-                std::thread::spawn(move || probe(session, &locked, &board))
+                std::thread::spawn(move || probe(session, dialect, &locked, &board))
             });
             if !thread.is_finished() {
                 attempt = Some(thread);
@@ -217,7 +221,7 @@ impl Server {
                 return Ok(());
             }
             if explained.elapsed() > EXPLAIN_EVERY {
-                tracing::info!(seconds = begun.elapsed().as_secs(), "MariaDB is still starting");
+                tracing::info!(seconds = begun.elapsed().as_secs(), "{name} is still starting");
                 explained = Instant::now();
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -250,28 +254,35 @@ impl Drop for Server {
 }
 
 fn remove_run_files(dir: &Path, number: Option<u64>) {
-    for name in RUN_FILES {
+    // MySQL would take a process that happens to have its last id for the owner of its socket.
+    for name in RUN_FILES.into_iter().chain(["mysqld.sock.lock"]) {
         fs::remove_file(dir.join(RUN).join(numbered(name, number))).ok(); // there may be none
     }
 }
 
 /// Whether the server is up. Fails unless the preload library has its hold on it (rule M16).
-fn probe(session: Reconnecting, locked: &[&str], board: &Board) -> anyhow::Result<bool> {
+fn probe(
+    session: Reconnecting,
+    dialect: &Dialect,
+    locked: &[&str],
+    board: &Board,
+) -> anyhow::Result<bool> {
     let Ok(mut session) = session.open() else { return Ok(false) };
-    // It fails after it has passed all hooks.
-    session.query("BEGIN NOT ATOMIC TRUNCATE mysql.`sixfold probe`; END").ok();
+    session.query(dialect.sql.probe).ok(); // it always fails
     for name in locked {
         match session.query(&format!("SET GLOBAL {name} = @@GLOBAL.{name}")) {
             Err(mywire::Error::Io(_)) => return Ok(false),
             outcome => ensure!(
                 outcome.is_err_and(|error| error.code() == Some(READ_ONLY_VARIABLE)),
-                "this build of MariaDB lets users change {name}, so Sixfold does not support it"
+                "this build of {} lets users change {name}, so Sixfold does not support it",
+                dialect.name
             ),
         }
     }
     ensure!(
         board.hooks_seen.iter().all(|seen| seen.load(Relaxed)),
-        "this build of MariaDB lacks the performance schema's instrumentation, so Sixfold does not support it"
+        "this build of {} does not tell Sixfold of its statements, so it is not supported",
+        dialect.name
     );
     Ok(true)
 }

@@ -6,8 +6,6 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mywire::quote;
-
 use crate::layout::RUN;
 
 /// The server's own socket, the library's, and client options for that.
@@ -53,22 +51,6 @@ pub fn connect(dir: &Path) -> Result<mywire::Client<UnixStream>, mywire::Error> 
         Session::login(in_run(dir, SOCKET, UnixStream::connect)?, "sixfold", password)?;
     session.query(mysql_seam::SESSION_SETTINGS)?;
     Ok(session)
-}
-
-/// Statements that create an account or set its password, whatever the password policy.
-#[must_use]
-pub fn define_account(user: &str, host: &str, password_hash: &str) -> String {
-    let login = format!(
-        "JSON_OBJECT('plugin', 'mysql_native_password', 'authentication_string', {}, \
-         'password_last_changed', UNIX_TIMESTAMP())",
-        quote(password_hash)
-    );
-    format!(
-        "INSERT INTO mysql.global_priv (User, Host, Priv) VALUES ({}, {}, {login}) \
-         ON DUPLICATE KEY UPDATE Priv = JSON_MERGE_PATCH(JSON_REMOVE(Priv, '$.auth_or', '$.account_locked'), {login}); FLUSH PRIVILEGES",
-        quote(user),
-        quote(host)
-    )
 }
 
 /// A session that is opened when it is needed, and again after an error and from time to time.

@@ -4,21 +4,20 @@
 
 use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use anyhow::Context as _;
 use mysql_seam::{INHERITED, INSTANCE, RELEASE};
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 
 use super::session::{SOCKET, numbered};
+use crate::catalog::Manifest;
 use crate::create::random;
 use crate::host::Host;
 use crate::layout::RUN;
 
 pub const PID_FILE: &str = "mysqld.pid";
-
-/// MariaDB 11.8 then maps a log for transactions that span engines. Only InnoDB's are prepared, so that stays empty.
-const WITHOUT_BINLOG: [&str; 2] = ["--skip-log-bin", "--log-tc=../tmp/tc.log"];
 
 /// What a server is started as.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +57,8 @@ fn certificate(host: &Host<'_>) -> anyhow::Result<Option<String>> {
 pub fn spawn(
     host: &Host<'_>,
     data: &Path,
-    (role, has_binlog): (Role, bool),
+    role: Role,
+    manifest: &Manifest,
     inherited: Vec<RawFd>,
 ) -> anyhow::Result<Child> {
     let config = host.config;
@@ -69,26 +69,34 @@ pub fn spawn(
     // A position in the binary log includes this number, so no two servers ever give one to different transactions.
     let server_id = (u128::from_le_bytes(random()?) as u32).max(2);
     // LD_PRELOAD cannot hold a space or a colon, which the directory's path may.
-    let shim = config.shim.strip_prefix(&config.dir).map(|name| Path::new(".").join(name));
-    let held: &[&str] = match role {
+    let dialect = host.programs.dialect();
+    let instance = config.dir.canonicalize()?;
+    let start = if dialect.starts_in_data { data } else { &instance };
+    let depth =
+        start.strip_prefix(&instance).context("the data directory is elsewhere")?.iter().count();
+    let way_back = PathBuf::from("./".to_owned() + &"../".repeat(depth));
+    let shim = config.shim.strip_prefix(&config.dir).map(|name| way_back.join(name));
+    let known = &dialect.options;
+    let held: Vec<&str> = match role {
         Role::HeldWriter if host.settings.runs_events() => {
-            &["--skip-slave-start", "--event-scheduler=OFF"]
+            vec![known.held, "--event-scheduler=OFF"]
         }
-        Role::HeldWriter => &["--skip-slave-start"],
+        Role::HeldWriter => vec![known.held],
         Role::Upgrade | Role::LastRecovery => {
-            &["--skip-slave-start", "--event-scheduler=DISABLED", "--extra-port=0"]
+            [&[known.held, "--event-scheduler=DISABLED"], known.without_clients].concat()
         }
-        Role::Repair => &["--skip-slave-start", "--skip-grant-tables", "--extra-port=0"],
-        Role::Replica(_) | Role::Writer => &[],
+        Role::Repair => [&[known.held, "--skip-grant-tables"], known.without_clients].concat(),
+        Role::Replica(_) | Role::Writer => Vec::new(),
     };
     let mut command = Command::new(&host.programs.server);
     let mut options = vec!["--tmpdir=../tmp".to_owned()];
     options.extend(certificate(host)?);
+    options.extend(manifest.permanent_option());
     options.extend(host.settings.arguments(host.programs.series(), role.number().is_some()));
     super::option_file::pass_options(&mut command, &options)?;
     command
         .args(held)
-        .args(if has_binlog { &[][..] } else { &WITHOUT_BINLOG })
+        .args(if manifest.has_no_binlog { known.without_binlog } else { &[] })
         .arg(format!("--basedir={}", host.programs.base.display()))
         .arg(format!("--datadir={}", data.display()))
         .args([format!("--port={}", config.port), format!("--bind-address={}", config.listen)])
@@ -102,7 +110,7 @@ pub fn spawn(
         .env(RELEASE, host.programs.release())
         .envs(host.settings.changes_ddl().then_some((mysql_seam::CHANGES_DDL, "1")))
         .env_remove("NOTIFY_SOCKET")
-        .current_dir(&config.dir)
+        .current_dir(start)
         .process_group(0)
         .stdin(Stdio::null());
     // SAFETY: the closure makes only system calls, which are safe between fork and exec.

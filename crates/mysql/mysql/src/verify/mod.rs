@@ -1,4 +1,4 @@
-//! `sixfold verify-volume` for MariaDB: the writer's daemon compares its cached pages and its files with storage, and
+//! `sixfold verify-volume`: the writer's daemon compares its cached pages and its files with storage, and
 //! its tables with the `replicas`. It answers on a socket in its directory. A replica compares `chunks` by itself.
 
 pub(crate) mod chunks;
@@ -29,6 +29,8 @@ use crate::server::{Inspector, connect, in_run, listen_in_run, read_page};
 use crate::storage::{Stop, Storage};
 
 const SOCKET: &str = "verify.sock";
+/// The server's error when it keeps no binary log.
+const NO_BINLOG: u16 = 1381;
 const BATCH_PAGES: usize = 64;
 /// Whatever differs is compared again so often, after this pause.
 const ROUNDS: u32 = 5;
@@ -102,8 +104,11 @@ fn compare(
     stop: Stop<'_>,
 ) -> anyhow::Result<Report> {
     let dir = &host.config.dir;
-    // Reading the oldest binary log waits until all are copied (rule M9).
-    connect(dir)?.query("SHOW BINLOG EVENTS LIMIT 1; SET GLOBAL innodb_log_checkpoint_now = 1")?;
+    let dialect = host.programs.dialect();
+    match connect(dir)?.query(dialect.sql.before_verifying) {
+        Err(error) if error.code() != Some(NO_BINLOG) => return Err(error.into()),
+        _ => {}
+    }
     let (data, mut report) = (dir.join(DATA), Report::default());
     let spaces: Vec<_> =
         lock(&storage.catalog).spaces.iter().map(|(id, of)| (*id, of.path.clone())).collect();
@@ -135,7 +140,9 @@ fn compare(
     compare_files(&data, storage, inspector, &mut report)?;
     let instances = host.control.instances(served_volume(dir).context("the volume is unknown")?)?;
     let listed = daemon::topology::list(&instances, 0).into_iter().map(|listed| listed.heartbeat);
-    for replica in listed.filter(|instance| instance.role == InstanceRole::Replica && !stop()) {
+    for replica in listed
+        .filter(|instance| dialect.has_readers && instance.role == InstanceRole::Replica && !stop())
+    {
         let findings = replicas::compare(dir, storage, (&replica.name, &replica.relay));
         report.replicas += 1;
         report.replica_tables_compared += findings.equal;
@@ -160,16 +167,23 @@ fn compare_pages(
     let intact: Vec<_> = cached.iter().filter_map(read).collect();
     report.pages_not_compared += (cached.len() - intact.len()) as u64;
     let ids: Vec<_> = intact.iter().map(|((page, _), _)| PageId { space, page: *page }).collect();
-    let mut unequal = Vec::new();
+    let (mut unequal, flavor) = (Vec::new(), lock(&storage.catalog).flavor);
+    let fetch =
+        |id| storage.pages(&[id], stop).ok().and_then(|mut pages| pages.pop()?).unwrap_or_default();
     for ((entry, local), stored) in intact.iter().zip(storage.pages(&ids, stop)?) {
         let local = local.as_slice();
         let is_older = |stored: &[u8]| stored.is_empty() || page::lsn(stored) > page::lsn(local);
         match stored {
-            Some(stored) if stored == local => report.pages_compared += 1,
+            Some(stored) if flavor.difference(local, &stored).is_none() => {
+                report.pages_compared += 1
+            }
             Some(stored)
-                if page::is_compressed(local) || page::is_sealed(local) && is_older(&stored) =>
+                if page::is_compressed(local) || flavor.is_sealed(local) && is_older(&stored) =>
             {
                 report.pages_not_compared += 1;
+            }
+            _ if flavor.is_leftover(PageId { space, page: entry.0 }, fetch) => {
+                report.pages_not_compared += 1
             }
             _ => unequal.push(*entry),
         }
@@ -195,8 +209,10 @@ fn compare_files(
         (catalog.files.clone(), spaces)
     };
     let (files, spaces) = names();
-    let local =
-        layout::list(data)?.into_iter().filter(|path| path.ends_with(b"/") || is_reserved(path));
+    let flavor = lock(&storage.catalog).flavor;
+    let local = layout::list(data, flavor)?
+        .into_iter()
+        .filter(|path| path.ends_with(b"/") || is_reserved(path));
     // `mariadb-upgrade` replaces its note from outside the server.
     let stored = files.into_keys().filter(|path| !path.ends_with(b"_upgrade_info"));
     let all = local.chain(stored).chain(spaces);
@@ -220,7 +236,9 @@ fn compare_files(
         let mut before = before.into_iter();
         suspects.retain(|path, _| {
             let is_equal = match (before.next().flatten(), files.get(path)) {
-                (found, _) if layout::is_space(path) => found.is_some() == spaces.contains(path),
+                (found, _) if layout::is_space(flavor, path) => {
+                    found.is_some() == spaces.contains(path)
+                }
                 (found, file) if path.ends_with(b"/") => found.is_some() == file.is_some(),
                 (Some((length, _)), Some(file)) => begins_with(
                     &path_in(data, path),
@@ -230,7 +248,7 @@ fn compare_files(
                 .unwrap_or(false),
                 (found, file) => found.is_none() && file.is_none(),
             };
-            report.files_compared += u64::from(is_equal && !layout::is_space(path));
+            report.files_compared += u64::from(is_equal && !layout::is_space(flavor, path));
             !is_equal
         });
     }

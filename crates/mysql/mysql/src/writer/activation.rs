@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use daemon::activation::{Identity, Stamp, Workers};
 
+use super::retention::run_unlogged;
 use super::state::WriterState;
 use crate::catalog::lock;
 use crate::create::random;
+use crate::dialect::Dialect;
 use crate::server::Reconnecting;
 use crate::ship::Shipper;
 
@@ -34,18 +36,19 @@ pub fn restamp(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result
 }
 
 /// Creates the procedure, or drops it if there is no definition.
-pub fn define(session: &mut Reconnecting, definition: Option<&str>) -> Result<(), mywire::Error> {
-    let found = session
-        .query("SELECT 1 FROM mysql.proc WHERE db = 'mysql' AND name = 'sixfold_activate'")?;
-    let Some(statement) =
-        definition.or(found.value().map(|_| "DROP PROCEDURE mysql.sixfold_activate"))
-    else {
-        return Ok(());
+pub fn define(
+    session: &mut Reconnecting,
+    dialect: &Dialect,
+    definition: Option<&str>,
+) -> Result<(), mywire::Error> {
+    let statements = match definition {
+        Some(definition) => (dialect.sql.replace_procedure)("mysql.sixfold_activate", definition),
+        None if session.query(dialect.sql.has_activation)?.value().is_some() => {
+            vec!["DROP PROCEDURE mysql.sixfold_activate".to_owned()]
+        }
+        None => return Ok(()),
     };
-    session
-        .open()?
-        .query(&format!("SET sql_log_bin = 0; EXECUTE IMMEDIATE {}", mywire::quote(statement)))
-        .map(drop)
+    run_unlogged(session, dialect, &statements)
 }
 
 pub struct ServerWorkers<'a> {
@@ -68,12 +71,12 @@ impl<'a> ServerWorkers<'a> {
         })
     }
 
-    /// The procedure's definition. The daemon's locks have no visible owner, so it tries to take the second. Its
+    /// The procedure's definition after its name. The daemon's locks have no visible owner, so it tries to take the second. Its
     /// `SET GLOBAL` changes nothing, and needs the caller to have `SUPER`.
     pub fn procedure(&self) -> Option<String> {
         let secret = self.secret.as_ref()?;
         Some(format!(
-            "CREATE OR REPLACE DEFINER = 'mariadb.sys'@localhost PROCEDURE mysql.sixfold_activate() SQL SECURITY INVOKER \
+            "() SQL SECURITY INVOKER \
              BEGIN DECLARE polls INT DEFAULT 0; \
              SET GLOBAL max_error_count = @@GLOBAL.max_error_count; \
              DO GET_LOCK('{secret}-asked', 0); \
@@ -85,9 +88,13 @@ impl<'a> ServerWorkers<'a> {
         ))
     }
 
+    fn dialect(&self) -> &'static Dialect {
+        self.state.host.programs.dialect()
+    }
+
     /// The names of the connections to other primaries; the default one has an empty name.
     fn sources(&mut self) -> anyhow::Result<Vec<String>> {
-        let rows = self.session.query("SHOW ALL SLAVES STATUS")?.rows;
+        let rows = self.session.query(self.dialect().sql.sources)?.rows;
         Ok(rows
             .into_iter()
             .map(|row| row.into_iter().next().flatten().unwrap_or_default())
@@ -101,8 +108,11 @@ impl Workers for ServerWorkers<'_> {
     }
 
     fn find(&mut self) -> anyhow::Result<Vec<String>> {
-        let events = "SET NAMES utf8mb4; SELECT CONCAT('event ', db, '.', name) FROM mysql.event ORDER BY db, name";
-        let events = self.session.query(events)?.rows.into_iter().flatten().flatten();
+        let events = format!(
+            "SET NAMES utf8mb4; SELECT CONCAT('event ', db, '.', name) FROM {} ORDER BY db, name",
+            self.dialect().sql.events
+        );
+        let events = self.session.query(&events)?.rows.into_iter().flatten().flatten();
         let sources = self.sources()?.into_iter().map(|name| {
             if name.is_empty() { "replication".to_owned() } else { format!("replication {name}") }
         });
@@ -125,7 +135,7 @@ impl Workers for ServerWorkers<'_> {
             self.session.query("SET GLOBAL event_scheduler = ON")?;
         }
         if !self.sources()?.is_empty() {
-            self.session.query("START ALL SLAVES")?;
+            self.session.query(self.dialect().sql.start_sources)?;
         }
         self.is_released = true;
         Ok(())
@@ -136,8 +146,11 @@ impl Workers for ServerWorkers<'_> {
         while !self.state.stop.load(Relaxed) && !self.is_up() && begun.elapsed() < UP_WITHIN {
             std::thread::sleep(10 * LOOK_EVERY);
         }
-        let question = "SELECT @@event_scheduler <> 'ON' AND EXISTS (SELECT 1 FROM mysql.event WHERE status = 'ENABLED')";
-        let is_off = match self.session.query(question) {
+        let question = format!(
+            "SELECT @@event_scheduler <> 'ON' AND EXISTS (SELECT 1 FROM {} WHERE status = 'ENABLED')",
+            self.dialect().sql.events
+        );
+        let is_off = match self.session.query(&question) {
             Ok(rows) => rows.value() == Some("1"),
             Err(error) => {
                 return Some(format!("cannot tell whether events run ({error}); try again"));

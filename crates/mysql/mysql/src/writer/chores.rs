@@ -41,17 +41,18 @@ pub fn verify(host: &Host<'_>, storage: &Storage, inspector: &Inspector, stop: &
     }
 }
 
-pub fn purge_binlogs(dir: &Path, storage: &Storage, stop: &AtomicBool) {
+pub fn purge_binlogs(host: &Host<'_>, storage: &Storage, stop: &AtomicBool) {
+    let (dir, dialect) = (&host.config.dir, host.programs.dialect());
     let (mut session, mut defined) = (Reconnecting::new(dir, None), Instant::now());
     let mut pause = DEFINE_AFTER;
     every(stop, PURGE_EVERY, || {
-        if retention::has_procedures(&mut session) {
+        if retention::has_procedures(&mut session, dialect) {
             (defined, pause) = (Instant::now(), DEFINE_AFTER);
         } else if defined.elapsed() > pause {
             // Each attempt makes the replicas move.
             pause = pause.saturating_mul(8);
             defined = Instant::now();
-            if let Err(error) = retention::define_procedures(&mut session) {
+            if let Err(error) = retention::define_procedures(&mut session, dialect) {
                 tracing::warn!(%error, "cannot define mysql.rds_set_configuration");
             }
         }

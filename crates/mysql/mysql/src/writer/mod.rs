@@ -1,4 +1,4 @@
-//! The writer's role: open the volume, build a data directory, start MariaDB on it, and watch until something ends that.
+//! The writer's role: open the volume, build a data directory, start the server on it, and watch until something ends that.
 
 mod activation;
 mod chores;
@@ -41,7 +41,7 @@ use crate::translate::Translator;
 pub fn run(host: &Host<'_>, volume: &VolumeInfo, begun: Instant) -> anyhow::Result<End> {
     let mut opening = StartupProgress::begin(host, volume, begun)?;
     if !volume.initialized {
-        tracing::info!("creating MariaDB's system tables");
+        tracing::info!("creating {}'s system tables", host.programs.name());
         create::install(&host.config.dir, &host.programs, &host.settings, host.account)?;
     }
     let (opened, positions, mut shipper) = open(host, volume, &mut opening)?;
@@ -127,11 +127,19 @@ fn lay_out(
             "volume {} was in use but holds no complete database; restore it from a backup",
             found.name
         );
-        create::import(dir, (opened, state.host.programs.series()), shipper, &stop)?;
+        create::import(
+            dir,
+            opened,
+            state.host.programs.series(),
+            &state.host.settings,
+            shipper,
+            &stop,
+        )?;
     }
     repair::reset_binlogs(shipper)?;
     repair::switch_binlog(state.host, shipper)?;
     repair::finish_import(shipper)?;
+    repair::forget_identity(state.host, shipper)?;
     shipper.commit(&stop)?;
     layout::clear(dir)?;
     let log = (shipper.translator.innodb_lsn, state.host.settings.log_bytes);
@@ -182,8 +190,8 @@ fn serve(
         scope.spawn(|| chores::check_health(&host.config.dir, vitals, &state.stop));
         let inspector = watch.server.inspector.clone();
         scope.spawn(move || chores::verify(host, &state.storage, &inspector, &state.stop));
-        scope.spawn(|| chores::purge_binlogs(&host.config.dir, &state.storage, &state.stop));
-        scope.spawn(|| crate::needs::find(&host.config.dir, &state.stop));
+        scope.spawn(|| chores::purge_binlogs(host, &state.storage, &state.stop));
+        scope.spawn(|| crate::needs::find(&host.config.dir, &host.programs, &state.stop));
         scope.spawn(move || activator.run(&host.control, &mut workers, &state.stop));
         watch.declare(activator, opening, begun).and_then(|()| watch.serve())
     })
@@ -192,11 +200,12 @@ fn serve(
 /// The writer serves without them too.
 fn define_procedures(host: &Host<'_>, activation: Option<&str>) {
     let session = &mut Reconnecting::new(&host.config.dir, None).within(Duration::from_secs(10));
-    let mut defined = activation::define(session, activation);
-    if defined.is_ok() && !retention::has_procedures(session) {
-        defined = retention::define_procedures(session);
+    let dialect = host.programs.dialect();
+    let mut defined = activation::define(session, dialect, activation);
+    if defined.is_ok() && !retention::has_procedures(session, dialect) {
+        defined = retention::define_procedures(session, dialect);
     }
     if let Err(error) = defined {
-        tracing::warn!(%error, "cannot define Sixfold's procedures; `mariadb-upgrade --force` repairs mysql.proc");
+        tracing::warn!(%error, "cannot define Sixfold's procedures; on MariaDB, `mariadb-upgrade --force` repairs mysql.proc");
     }
 }

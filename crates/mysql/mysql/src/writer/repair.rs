@@ -13,10 +13,11 @@ use super::state::WriterState;
 use crate::catalog::{Manifest, lock};
 use crate::commits::Commits;
 use crate::create::random_password;
+use crate::dialect::define_account;
 use crate::host::{Host, Repair};
 use crate::layout::{RUN, is_replication_state};
 use crate::rebuilt::Tables;
-use crate::server::{Role, SOCKET, connect, define_account};
+use crate::server::{Role, SOCKET, connect};
 use crate::ship::Shipper;
 use crate::storage::Storage;
 
@@ -96,6 +97,17 @@ pub fn finish_import(shipper: &mut Shipper) -> anyhow::Result<()> {
     })
 }
 
+/// Lets the server of a restored or cloned volume choose another identity, so that its GTIDs are not its source's.
+pub fn forget_identity(host: &Host<'_>, shipper: &mut Shipper) -> anyhow::Result<()> {
+    shipper.append(|translator, catalog| {
+        if catalog.manifest.as_ref().is_some_and(|manifest| manifest.is_new_copy) {
+            translator
+                .remove_all(catalog, |path| host.programs.dialect().identity_files.contains(&path));
+        }
+        Ok(())
+    })
+}
+
 /// The role of a server that has to run before clients are served. Records an upgrade that has just succeeded.
 pub fn role(state: &WriterState<'_>, shipper: &mut Shipper) -> anyhow::Result<Option<Role>> {
     let (host, series) = (state.host, state.host.programs.series());
@@ -124,7 +136,7 @@ pub fn run(
 ) -> anyhow::Result<()> {
     let (mut session, password) = (connect(&host.config.dir)?, random_password()?);
     if role == Role::LastRecovery {
-        session.query("FLUSH LOCAL ENGINE LOGS; RESET MASTER")?;
+        session.query(host.programs.dialect().sql.reset_binlog)?;
         *lock(&host.repair) = Repair::Recovered;
         return Ok(());
     }

@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use mywire::quote;
-
 use crate::catalog::lock;
+use crate::dialect::Dialect;
 use crate::layout::DATA;
 use crate::server::Reconnecting;
 use crate::storage::Storage;
@@ -15,38 +14,53 @@ const BYTES_KEPT: u64 = 8 << 20;
 const FILES_KEPT_MAX: usize = 16;
 const NO_SUCH_TABLE: u16 = 1146;
 
-/// Nothing here is logged, because an outside replica has none of it.
-const DEFINITIONS: [&str; 4] = [
-    "CREATE TABLE IF NOT EXISTS mysql.rds_configuration (name VARCHAR(100) PRIMARY KEY, value VARCHAR(100), \
-     description VARCHAR(300) NOT NULL) ENGINE = Aria TRANSACTIONAL = 1 CHARSET = ascii",
-    "INSERT IGNORE INTO mysql.rds_configuration VALUES ('binlog retention hours', NULL, \
-     'Hours for which binary logs are kept. With NULL, only the newest are.')",
-    "CREATE DEFINER = 'mariadb.sys'@localhost PROCEDURE IF NOT EXISTS mysql.rds_show_configuration() \
-     SQL SECURITY INVOKER SELECT name, value, description FROM mysql.rds_configuration",
-    "CREATE OR REPLACE DEFINER = 'mariadb.sys'@localhost PROCEDURE mysql.rds_set_configuration(setting TEXT, hours TEXT) \
-     SQL SECURITY INVOKER BEGIN \
-     IF NOT (LOWER(setting) <=> 'binlog retention hours') THEN SIGNAL SQLSTATE '45000' \
-     SET MESSAGE_TEXT = 'Unknown setting; Sixfold has only ''binlog retention hours'''; END IF; \
-     IF hours NOT RLIKE '^[0-9]+$' OR hours NOT BETWEEN 1 AND 2160 THEN SIGNAL SQLSTATE '45000' \
-     SET MESSAGE_TEXT = 'binlog retention hours must be NULL, or from 1 to 2160'; END IF; \
-     IF hours IS NOT NULL AND NOT @@log_bin THEN SIGNAL SQLSTATE '45000' \
-     SET MESSAGE_TEXT = 'This server has no binary log; on the writer, remove the parameter log_bin=OFF and reboot it'; END IF; \
-     COMMIT; SET STATEMENT sql_log_bin = 0 FOR INSERT INTO mysql.rds_configuration \
-     VALUES ('binlog retention hours', hours, '') ON DUPLICATE KEY UPDATE value = hours; COMMIT; END",
-];
-
-/// They are gone after a dump of another server's `mysql` database was loaded. Those of 0.3.0 do not look at `log_bin`.
-pub fn has_procedures(session: &mut Reconnecting) -> bool {
-    let found = session.query(
-        "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM mysql.proc \
-         WHERE db = 'mysql' AND (name = 'rds_show_configuration' OR name = 'rds_set_configuration' AND body LIKE '%@@log_bin%')",
-    );
-    found.is_ok_and(|rows| rows.value() == Some("2"))
+/// They are gone after a dump of another server's `mysql` database was loaded.
+pub fn has_procedures(session: &mut Reconnecting, dialect: &Dialect) -> bool {
+    session.query(dialect.sql.has_retention).is_ok_and(|rows| rows.value() == Some("2"))
 }
 
-pub fn define_procedures(session: &mut Reconnecting) -> Result<(), mywire::Error> {
-    let statements = DEFINITIONS.map(|text| format!("EXECUTE IMMEDIATE {};", quote(text)));
-    session.open()?.query(&format!("SET sql_log_bin = 0; {}", statements.concat())).map(drop)
+/// Nothing here is logged, because an outside replica has none of it.
+pub fn define_procedures(
+    session: &mut Reconnecting,
+    dialect: &Dialect,
+) -> Result<(), mywire::Error> {
+    let sql = &dialect.sql;
+    let mut statements = vec![
+        format!(
+            "CREATE TABLE IF NOT EXISTS mysql.rds_configuration (name VARCHAR(100) PRIMARY KEY, value VARCHAR(100), \
+             description VARCHAR(300) NOT NULL) {} CHARSET = ascii",
+            sql.retention_engine
+        ),
+        "INSERT IGNORE INTO mysql.rds_configuration VALUES ('binlog retention hours', NULL, \
+         'Hours for which binary logs are kept. With NULL, only the newest are.')"
+            .to_owned(),
+    ];
+    let show =
+        "() SQL SECURITY INVOKER SELECT name, value, description FROM mysql.rds_configuration";
+    let set = format!(
+        "(setting TEXT, hours TEXT) SQL SECURITY INVOKER BEGIN \
+         IF NOT (LOWER(setting) <=> 'binlog retention hours') THEN SIGNAL SQLSTATE '45000' \
+         SET MESSAGE_TEXT = 'Unknown setting; Sixfold has only ''binlog retention hours'''; END IF; \
+         IF hours NOT RLIKE '^[0-9]+$' OR hours NOT BETWEEN 1 AND 2160 THEN SIGNAL SQLSTATE '45000' \
+         SET MESSAGE_TEXT = 'binlog retention hours must be NULL, or from 1 to 2160'; END IF; \
+         IF hours IS NOT NULL AND NOT @@log_bin THEN SIGNAL SQLSTATE '45000' \
+         SET MESSAGE_TEXT = 'This server has no binary log; on the writer, remove the parameter log_bin=OFF and reboot it'; END IF; \
+         COMMIT; {} END",
+        sql.store_retention
+    );
+    statements.extend((sql.replace_procedure)("mysql.rds_show_configuration", show));
+    statements.extend((sql.replace_procedure)("mysql.rds_set_configuration", &set));
+    run_unlogged(session, dialect, &statements)
+}
+
+/// Runs statements, which may be compound ones, without writing them to the binary log.
+pub fn run_unlogged(
+    session: &Reconnecting,
+    dialect: &Dialect,
+    statements: &[String],
+) -> Result<(), mywire::Error> {
+    let statements: Vec<_> = statements.iter().map(|text| (dialect.sql.compound)(text)).collect();
+    session.open()?.query(&format!("SET sql_log_bin = 0; {}", statements.join("; "))).map(drop)
 }
 
 /// The server keeps a file that recovery or a connected reader still needs.

@@ -36,7 +36,8 @@ impl Watch<'_> {
         let again = Some(End::Free { state: REOPENING, epoch: state.volume.epoch().0 });
         if let Err(error) = self.server.wait_ready(&mut check) {
             // After recovery, a server only has its system tables left to read.
-            let gave_up = self.server.exit().is_some()
+            let gave_up = state.host.programs.dialect().has_upgrade_program
+                && self.server.exit().is_some()
                 && self.server.board.has_recovered.load(Relaxed)
                 && self.server.board.damage().is_none();
             if !gave_up || *lock(repair) != Repair::None {
@@ -70,7 +71,7 @@ impl Watch<'_> {
         begun: Instant,
     ) -> anyhow::Result<()> {
         let (state, host) = (self.state, self.state.host);
-        opening.end_phase("mariadb");
+        opening.end_phase(&host.programs.name().to_lowercase());
         activator.await_check(&mut || state.check().and_then(|()| check_stop()))?;
         declare_ready(self, &host.control, state.volume.volume(), state.timeline)?;
         let (port, ms) = (host.config.port, begun.elapsed().as_millis());
@@ -107,7 +108,11 @@ impl Watch<'_> {
 }
 
 impl WriterServer for Watch<'_> {
-    const NAME: &'static str = "MariaDB";
+    const NAME: &'static str = "the database server";
+
+    fn name(&self) -> &'static str {
+        self.state.host.programs.name()
+    }
 
     fn epoch(&self) -> u64 {
         self.state.volume.epoch().0

@@ -121,7 +121,7 @@ pub(crate) struct Tuning {
     /// else the oldest installed].
     #[arg(long, value_name = "VERSION")]
     pub pg_version: Option<pgwal::Version>,
-    /// The same for any engine, such as 18 or 11.8.
+    /// The same for any engine, such as 18 for PostgreSQL, 11.8 for MariaDB or 8.4 for MySQL.
     #[arg(long, value_name = "VERSION", conflicts_with = "pg_version")]
     pub engine_version: Option<String>,
     /// Whether PostgreSQL keeps data checksums; fixed when the volume is created [default: on since version 18].

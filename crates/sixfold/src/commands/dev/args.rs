@@ -34,6 +34,7 @@ pub(crate) enum DevCommand {
   sixfold dev up                                      in ./sixfold-dev, PostgreSQL on port 5432
   sixfold dev up --dir /tmp/demo --port 6000 --az-latency 2ms
   sixfold dev up --engine mysql                       MariaDB on port 3306
+  sixfold dev up --engine mysql --engine-version 8.4  MySQL 8.4 on port 3306
   sixfold dev up --replicas 2                         with two read replicas
   sixfold dev up --replicas 1 --write-forwarding      the reader endpoint accepts writes too
   sixfold dev up --regions east,west                  a global database; west is on ports 5532 and 5533

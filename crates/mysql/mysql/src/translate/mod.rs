@@ -1,31 +1,34 @@
 //! Turns the server's events into records of the volume, and keeps the catalog in step. Pure.
 //!
-//! A mini-transaction is one record. A tablespace's path changes in the record that announces the change, so the
-//! catalog at any durable point has the files that InnoDB's own recovery would have produced (rule M6).
+//! A mini-transaction is one record. `mariadb` and `mysql` each read their server's redo (rule M6).
+
+mod mariadb;
+mod mysql;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use daemon::activation::Stamp;
+use innodb::Flavor;
 use innodb::body::Body;
 use innodb::keys::{self, CHUNK_BYTES, Key};
-use innodb::log::{FileChange, Mtrs, PageId, Record, Records};
+use innodb::log::PageId;
 use innodb::page;
 use mysql_seam::Event;
 use types::{GroupId, Lsn, PageKey, Span};
 use wire::Change;
 
 use crate::activity::Activity;
-use crate::catalog::{Catalog, FIRST_GROUP, Manifest, is_inside};
+use crate::catalog::{Catalog, FIRST_GROUP, Manifest};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
 
 pub struct Translator {
     /// The volume's last record.
     last: Span,
-    /// InnoDB's LSN after the last mini-transaction. The volume stores it as its watermark.
+    /// InnoDB's LSN after the last mini-transaction or page. The volume stores it as its watermark.
     pub innodb_lsn: u64,
     /// As last stored.
     pub activity: Activity,
@@ -62,18 +65,10 @@ impl Translator {
 
     pub fn event(&mut self, catalog: &mut Catalog, event: Event<'_>) -> anyhow::Result<()> {
         match event {
-            Event::Redo(start_lsn, bytes) => {
-                // A commit that the binary log does not have is known only by the write of its redo.
-                let (may_commit, mut taken) =
-                    (!catalog.has_binlog() || !self.activity.is_quiet(), 0);
-                for mtr in Mtrs::new(bytes) {
-                    taken = mtr.end;
-                    let end_lsn = start_lsn + taken as u64;
-                    self.redo(catalog, (mtr.records, end_lsn), may_commit && taken == bytes.len())
-                        .with_context(|| format!("in the mini-transaction before LSN {end_lsn}"))?;
-                }
-                ensure!(taken == bytes.len(), "the redo after LSN {start_lsn} is damaged");
-            }
+            Event::Redo(start, bytes) => match catalog.flavor {
+                Flavor::Mariadb => self.mariadb_redo(catalog, start, bytes)?,
+                Flavor::Mysql => self.mysql_redo(catalog, start, bytes)?,
+            },
             Event::Open { handle, path, is_empty } => {
                 let file = match catalog.files.get(path) {
                     Some(file) if is_empty => self.resize(*file, 0)?,
@@ -113,67 +108,6 @@ impl Translator {
             Event::SpaceGone(space) => self.drop_space(catalog, space),
         }
         self.finish(Body::Catalog, true);
-        Ok(())
-    }
-
-    fn redo(
-        &mut self,
-        catalog: &mut Catalog,
-        (records, end_lsn): (&[u8], u64),
-        may_commit: bool,
-    ) -> anyhow::Result<()> {
-        let (mut pages, mut changes_files) = (Vec::new(), false);
-        for record in Records::new(records) {
-            match record? {
-                Record::Page(id, _) if pages.last() != Some(&id) => pages.push(id),
-                Record::Page(..) | Record::Checkpoint => {}
-                Record::File(space, change) => {
-                    changes_files = true;
-                    self.change_space(catalog, space, change, records)?;
-                }
-            }
-        }
-        pages.sort_unstable();
-        pages.dedup();
-        for id in pages {
-            self.change_page(catalog, id, Change::Apply(Key::Page(id).encode()));
-        }
-        self.innodb_lsn = end_lsn;
-        self.finish(Body::Redo { end_lsn, records }, changes_files || may_commit);
-        Ok(())
-    }
-
-    /// A path outside the data directory is ignored: the preload library makes that operation fail.
-    fn change_space(
-        &mut self,
-        catalog: &mut Catalog,
-        space: u32,
-        change: FileChange<'_>,
-        records: &[u8],
-    ) -> anyhow::Result<()> {
-        fn relative(path: &[u8]) -> Option<&[u8]> {
-            path.strip_prefix(b"./").filter(|path| is_inside(path))
-        }
-        match change {
-            FileChange::Create(path) => {
-                let mut first = Vec::new();
-                page::apply(PageId { space, page: 0 }, &mut first, records, 0)?;
-                page::space_pages(&first)
-                    .with_context(|| format!("cannot create {}", path.escape_ascii()))?;
-                relative(path).into_iter().for_each(|path| self.add_space(catalog, space, path));
-            }
-            FileChange::Rename(path) => {
-                let Some(path) = relative(path) else { return Ok(()) };
-                // A rollback renames over an orphan; in all other cases InnoDB has checked that the path is free.
-                let others =
-                    catalog.spaces.iter().filter(|(id, of)| **id != space && of.path == path);
-                for other in others.map(|(id, _)| *id).collect::<Vec<_>>() {
-                    self.drop_space(catalog, other);
-                }
-                self.move_space(catalog, space, path);
-            }
-            FileChange::Delete => self.drop_space(catalog, space),
-        }
         Ok(())
     }
 
@@ -261,9 +195,14 @@ impl Translator {
     pub fn import_page(&mut self, catalog: &mut Catalog, path: &[u8], content: &[u8]) {
         let id = page::identity(content);
         self.add_space(catalog, id.space, path);
+        self.put_page(catalog, id, content);
+    }
+
+    /// Makes a record of a whole page, and of whatever the draft has.
+    fn put_page(&mut self, catalog: &mut Catalog, id: PageId, content: &[u8]) {
         let put = Change::Put(Key::Page(id).encode(), Bytes::copy_from_slice(content));
         self.change_page(catalog, id, put);
-        self.innodb_lsn = self.innodb_lsn.max(page::lsn(content));
+        self.innodb_lsn = self.innodb_lsn.max(catalog.flavor.highest_lsn(content));
         self.finish(Body::Catalog, false);
     }
 
@@ -303,10 +242,14 @@ impl Translator {
     /// Makes a record of the draft, unless that is empty. A restore to a time stops before the first later record
     /// that `is_timed`, so the first step of any DDL statement must be.
     fn finish(&mut self, body: Body<'_>, is_timed: bool) {
+        self.finish_with(|time| body.encode(time), is_timed);
+    }
+
+    fn finish_with(&mut self, encode: impl FnOnce(Option<u64>) -> Vec<u8>, is_timed: bool) {
         if self.draft.is_empty() {
             return;
         }
-        let body = Bytes::from(body.encode(is_timed.then_some(self.now)));
+        let body = Bytes::from(encode(is_timed.then_some(self.now)));
         let stored = |change: &Change| match change {
             Change::Put(_, content) => content.len(),
             _ => 0,

@@ -1,12 +1,13 @@
-//! Writes to InnoDB's log. They go to the daemon and never to the file, which the server reads only when it starts.
+//! MariaDB's log, which also announces every new tablespace.
 
 use std::collections::HashMap;
 
 use innodb::log::{FileChange, Mtrs, Record, Records, Ring, Tail};
 use mysql_seam::{Event, Setup};
 
+use super::capture::Capture;
 use crate::stream::Stream;
-use crate::support::fatal;
+use crate::support::{Outcome, fatal};
 
 pub struct Log {
     tail: Tail,
@@ -21,12 +22,11 @@ impl Log {
         let ring = Ring { first_lsn: setup.first_lsn, file_bytes: setup.log_bytes };
         Log { tail: Tail::new(ring, setup.next_lsn), previous_end: 0, announced: HashMap::new() }
     }
+}
 
-    /// Ships the new mini-transactions in a write, and zeroes them in the server's buffer (`innodb` I2).
-    ///
-    /// # Safety
-    /// `buffer` points to `length` bytes of the server's log buffer, and this is the thread that writes the log.
-    pub unsafe fn write(&mut self, stream: &Stream, buffer: *mut u8, length: usize, offset: u64) {
+impl Capture for Log {
+    /// Also zeroes them in the server's buffer (`innodb` I2).
+    unsafe fn write(&mut self, stream: &Stream, buffer: *mut u8, length: usize, offset: u64) {
         let mut copy = Vec::<u8>::with_capacity(length);
         // SAFETY: both ranges are valid. Other threads may be appending, as they would while the kernel copied;
         // only the copy is read, and checksums reject what is half written.
@@ -61,8 +61,8 @@ impl Log {
         stream.sender().send(Event::Redo(accepted.start_lsn, &accepted.bytes));
     }
 
-    /// The tablespace that the log has announced for this path.
-    pub fn take_announced(&mut self, path: &[u8]) -> Option<u32> {
-        self.announced.remove(path)
+    /// Only a tablespace that the log has announced may be created.
+    fn new_space(&mut self, path: &[u8]) -> Outcome<Option<u32>> {
+        self.announced.remove(path).ok_or(libc::EPERM).map(Some)
     }
 }

@@ -1,0 +1,246 @@
+//! The daemon's sessions in MySQL. They run on threads of this library through the server's session service for plugins,
+//! so they need no account and are not held to `max_connections` (`mysql` M14).
+
+use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
+use std::os::unix::net::UnixStream;
+use std::ptr::{null, null_mut};
+use std::sync::atomic::Ordering::SeqCst;
+
+use mywire::packet::ServerError;
+use mywire::server::{Column, Reply};
+
+use super::{plugins, statements};
+use crate::admin_socket::{self, Sql};
+use crate::server::symbols::{functions, required};
+use crate::shim::Shim;
+use crate::support::spawn;
+
+type Handle = *mut c_void;
+
+const QUERY: c_int = 3;
+const AS_TEXT: c_int = 1;
+/// Protocol 4.1, and several statements and results.
+const CAPABILITIES: c_ulong = 0x200 | 0x1_0000 | 0x2_0000;
+/// The global values are the user's.
+const SETTINGS: &[u8] = b"SET NAMES utf8mb4, sql_mode = '', autocommit = 1, completion_type = 0, transaction_read_only = 0, \
+    max_execution_time = 0, sql_big_selects = 1, sql_safe_updates = 0, sql_select_limit = 18446744073709551615, \
+    sql_log_off = 1, sql_require_primary_key = 0, default_storage_engine = InnoDB";
+
+#[repr(C)]
+struct Query {
+    text: *const u8,
+    length: c_uint,
+    parameters: [usize; 2],
+}
+
+#[repr(C)]
+struct Field {
+    /// Database, table, original table, column, original column.
+    names: [*const c_char; 5],
+    length: c_ulong,
+    collation: c_uint,
+    flags: c_uint,
+    decimals: c_uint,
+    kind: c_uint,
+}
+
+/// What the server calls with a statement's outcome. Each function is first given the [`Outcome`], and ignores any
+/// arguments after those that it declares.
+#[repr(C)]
+struct Callbacks {
+    begin_columns: extern "C" fn(&mut Outcome) -> c_int,
+    column: unsafe extern "C" fn(&mut Outcome, &Field) -> c_int,
+    end_columns: *const c_void,
+    begin_row: extern "C" fn(&mut Outcome) -> c_int,
+    end_and_abort_row: [*const c_void; 2],
+    capabilities: extern "C" fn(&mut Outcome) -> c_ulong,
+    null: extern "C" fn(&mut Outcome) -> c_int,
+    integer: extern "C" fn(&mut Outcome, i64) -> c_int,
+    long_integer: extern "C" fn(&mut Outcome, i64, c_uint) -> c_int,
+    /// For decimals, doubles, dates, times and timestamps.
+    other_types: [extern "C" fn(&mut Outcome) -> c_int; 5],
+    text: unsafe extern "C" fn(&mut Outcome, *const u8, usize) -> c_int,
+    done: extern "C" fn(&mut Outcome, c_uint, c_uint, u64),
+    error: unsafe extern "C" fn(&mut Outcome, c_uint, *const c_char),
+    shutdown_and_is_alive: [*const c_void; 2],
+}
+
+functions! {
+    fn is_available() -> c_int = c"_Z31srv_session_server_is_availablev";
+    fn begin_thread(plugin: Handle) -> c_int = c"_Z23srv_session_init_threadPKv";
+    fn end_thread() = c"_Z25srv_session_deinit_threadv";
+    fn open(on_error: Handle, context: Handle, ignores_limit: bool) -> Handle = c"_Z25srv_session_open_internalPFvPvjPKcES_b";
+    fn close(session: Handle) -> c_int = c"_Z17srv_session_closeP11Srv_session";
+    fn thread_of(session: Handle) -> Handle = c"_Z24srv_session_info_get_thdP11Srv_session";
+    fn privileges_of(thread: Handle, privileges: &mut Handle) -> bool = c"_Z24thd_get_security_contextP3THDPP16Security_context";
+    fn grant_everything(privileges: Handle, user: *const c_char, host: *const c_char) = c"_ZN16Security_context11skip_grantsEPKcS1_";
+    fn audit(thread: Handle) = c"_Z27mysql_audit_enable_auditingP3THD";
+    fn run_command(
+        session: Handle, command: c_int, query: &Query, charset: Handle, callbacks: &Callbacks, form: c_int, outcome: &mut Outcome
+    ) -> c_int = c"_Z27command_service_run_commandP11Srv_session19enum_server_commandPK8COM_DATAPK12CHARSET_INFOPK22st_command_service_cbs17cs_text_or_binaryPv";
+}
+
+#[derive(Default)]
+struct Outcome {
+    replies: Vec<Reply>,
+    /// The result set that is arriving.
+    columns: Vec<Column>,
+    rows: Vec<Vec<Option<Vec<u8>>>>,
+}
+
+impl Outcome {
+    extern "C" fn begin_columns(&mut self) -> c_int {
+        (self.columns, self.rows) = (Vec::new(), Vec::new());
+        0
+    }
+
+    unsafe extern "C" fn column(&mut self, field: &Field) -> c_int {
+        // SAFETY: the name is terminated.
+        let mut column = Column::new(unsafe { CStr::from_ptr(field.names[3]) }.to_bytes());
+        (column.kind, column.collation, column.flags) =
+            (field.kind as u8, field.collation as u16, field.flags as u16);
+        self.columns.push(column);
+        0
+    }
+
+    extern "C" fn begin_row(&mut self) -> c_int {
+        self.rows.push(Vec::new());
+        0
+    }
+
+    extern "C" fn capabilities(&mut self) -> c_ulong {
+        CAPABILITIES
+    }
+
+    fn push(&mut self, value: Option<Vec<u8>>) -> c_int {
+        self.rows.last_mut().map(|row| row.push(value)).map_or(1, |()| 0)
+    }
+
+    extern "C" fn null(&mut self) -> c_int {
+        self.push(None)
+    }
+
+    extern "C" fn integer(&mut self, value: i64) -> c_int {
+        self.long_integer(value, 0)
+    }
+
+    extern "C" fn long_integer(&mut self, value: i64, is_unsigned: c_uint) -> c_int {
+        let text =
+            if is_unsigned == 0 { value.to_string() } else { value.cast_unsigned().to_string() };
+        self.push(Some(text.into_bytes()))
+    }
+
+    /// The server passes a table's values as text, but those of expressions in its own types.
+    extern "C" fn other_type(&mut self) -> c_int {
+        let message =
+            "This socket returns only text and integers; use CAST(... AS CHAR)".to_owned();
+        self.replies.push(Reply::Error(ServerError { code: 1235, message }));
+        1
+    }
+
+    unsafe extern "C" fn text(&mut self, start: *const u8, length: usize) -> c_int {
+        // SAFETY: a value has so many bytes, and an empty one may have no address.
+        let bytes =
+            if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(start, length) } };
+        self.push(Some(bytes.to_vec()))
+    }
+
+    extern "C" fn done(&mut self, _status: c_uint, _warnings: c_uint, changed: u64) {
+        let (columns, rows) = (std::mem::take(&mut self.columns), std::mem::take(&mut self.rows));
+        self.replies.push(if columns.is_empty() {
+            Reply::Done(changed)
+        } else {
+            Reply::Rows(columns, rows)
+        });
+    }
+
+    unsafe extern "C" fn error(&mut self, code: c_uint, message: *const c_char) {
+        // SAFETY: the message is terminated.
+        let message = unsafe { CStr::from_ptr(message) }.to_string_lossy().into_owned();
+        self.replies.push(Reply::Error(ServerError { code: code as u16, message }));
+    }
+}
+
+/// A session of this thread.
+struct Session(Handle);
+
+impl Sql for Session {
+    fn is_stopping(&self) -> bool {
+        // SAFETY: reads the server's state.
+        unsafe { is_available() == 0 }
+    }
+
+    fn run(&mut self, text: &[u8]) -> Vec<Reply> {
+        let callbacks = Callbacks {
+            begin_columns: Outcome::begin_columns,
+            column: Outcome::column,
+            end_columns: null(),
+            begin_row: Outcome::begin_row,
+            end_and_abort_row: [null(); 2],
+            capabilities: Outcome::capabilities,
+            null: Outcome::null,
+            integer: Outcome::integer,
+            long_integer: Outcome::long_integer,
+            other_types: [Outcome::other_type; 5],
+            text: Outcome::text,
+            done: Outcome::done,
+            error: Outcome::error,
+            shutdown_and_is_alive: [null(); 2],
+        };
+        let (query, mut outcome) = (
+            Query { text: text.as_ptr(), length: text.len() as c_uint, parameters: [0; 2] },
+            Outcome::default(),
+        );
+        // SAFETY: the session is this thread's, and the arguments outlive the call.
+        unsafe {
+            let charset = required(c"my_charset_utf8mb4_0900_ai_ci");
+            run_command(self.0, QUERY, &query, charset, &callbacks, AS_TEXT, &mut outcome);
+        }
+        let mut replies = outcome.replies;
+        match replies.iter().position(|reply| matches!(reply, Reply::Error(_))) {
+            Some(failed) => replies.truncate(failed + 1),
+            None if replies.is_empty() => {
+                replies.push(Reply::Error(ServerError {
+                    code: 3169,
+                    message: "The session was killed".to_owned(),
+                }));
+            }
+            None => {}
+        }
+        replies
+    }
+}
+
+/// Serves the socket once the server has started.
+pub fn start(shim: &'static Shim) {
+    spawn(move || {
+        // SAFETY: reads the server's state.
+        while unsafe { is_available() } == 0 {
+            ipc::sys::sleep(2);
+        }
+        statements::explain_errors();
+        admin_socket::accept_all(shim, run)
+    });
+}
+
+fn run(shim: &Shim, socket: UnixStream) {
+    // SAFETY: the calls are in the order that the service asks for, and the session stays on this thread.
+    unsafe {
+        if is_available() == 0 || begin_thread(plugins::HANDLE.load(SeqCst)) != 0 {
+            return;
+        }
+        let (mut session, mut privileges) =
+            (Session(open(null_mut(), null_mut(), true)), null_mut());
+        if !session.0.is_null() {
+            if !privileges_of(thread_of(session.0), &mut privileges) {
+                grant_everything(privileges, c"sixfold".as_ptr(), c"localhost".as_ptr());
+                audit(thread_of(session.0));
+                session.run(SETTINGS);
+                let release = std::env::var(mysql_seam::RELEASE).unwrap_or_default();
+                admin_socket::serve(shim, &socket, &release, &mut session).ok(); // the client has gone
+            }
+            close(session.0);
+        }
+        end_thread();
+    }
+}
