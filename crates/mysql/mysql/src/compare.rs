@@ -4,16 +4,84 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result, ensure};
+use innodb::Flavor;
 use mywire::{identifier, quote};
 use serde::{Deserialize, Serialize};
 
 pub use crate::events::{Changes, Risk, TableName};
 
-/// What a session needs for these queries.
+/// What a session on MariaDB needs for these queries.
 pub const SETTINGS: &str = "SET time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', old_mode = '', \
     system_versioning_asof = DEFAULT; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ";
 /// A row that ends later is current. The exact time depends on the series.
 pub const END_OF_HISTORY: &str = "'2038-01-19'";
+
+/// What differs between the servers. Two servers of one flavor give the same checksums, whatever their series.
+#[derive(Debug)]
+struct Dialect {
+    settings: &'static str,
+    /// Gives an expression's digest in hexadecimal digits.
+    digest: fn(&str) -> String,
+    /// Gives a sum in a type that the daemon's socket can return.
+    sum: fn(&str) -> String,
+    /// Turns what `information_schema` shows of a generated column into its expression.
+    formula: fn(&str) -> String,
+}
+
+/// Replicas of earlier releases compare their checksums with a writer's, so these must not change.
+const MARIADB: Dialect = Dialect {
+    settings: SETTINGS,
+    digest: |value| format!("MD5({value})"),
+    sum: |value| format!("SUM({value})"),
+    formula: str::to_owned,
+};
+
+const MYSQL: Dialect = Dialect {
+    settings: "SET time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', group_concat_max_len = 4294967295 \
+        /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */; \
+        SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+    // 9.7 has no MD5.
+    digest: |value| format!("SHA2({value}, 256)"),
+    sum: |value| format!("CAST(SUM({value}) AS CHAR)"),
+    formula: unescape_formula,
+};
+
+fn dialect(flavor: Flavor) -> &'static Dialect {
+    match flavor {
+        Flavor::Mariadb => &MARIADB,
+        Flavor::Mysql => &MYSQL,
+    }
+}
+
+/// What a session on this server needs for these queries.
+#[must_use]
+pub fn settings(flavor: Flavor) -> &'static str {
+    dialect(flavor).settings
+}
+
+/// MySQL shows an expression as the inside of a string literal, and each byte of its UTF-8 as a character.
+fn unescape_formula(shown: &str) -> String {
+    let (mut plain, mut characters) = (String::new(), shown.chars());
+    while let Some(character) = characters.next() {
+        plain.extend(if character == '\\' { characters.next() } else { Some(character) });
+    }
+    let bytes: Option<Vec<u8>> = plain.chars().map(|byte| u8::try_from(byte).ok()).collect();
+    bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or(plain)
+}
+
+/// An expression for the types inside one of MySQL's JSON documents, which its text does not tell. It has three lists,
+/// between semicolons: the document's own type, those of all members of objects, and those of all elements of arrays.
+/// The objects and arrays come in the order in which they begin in the text.
+#[must_use]
+pub fn json_types(column: &str) -> String {
+    let list = |path: &str| {
+        format!(
+            "IFNULL((SELECT GROUP_CONCAT(IFNULL(JSON_TYPE(sixfold_value), 'NULL') ORDER BY sixfold_place) FROM \
+             JSON_TABLE({column}, '{path}' COLUMNS (sixfold_place FOR ORDINALITY, sixfold_value JSON PATH '$')) inside), '')"
+        )
+    };
+    format!("CONCAT_WS(';', JSON_TYPE({column}), {}, {})", list("$**.*"), list("$**[*]"))
+}
 
 /// A session on either server.
 pub trait Sql {
@@ -133,8 +201,8 @@ impl Column {
     }
 
     /// An expression that differs for different values, and from which a comma cannot be mistaken for its end.
-    fn fingerprint(&self) -> String {
-        let name = &self.name;
+    fn fingerprint(&self, dialect: &Dialect) -> String {
+        let (name, digest) = (&self.name, dialect.digest);
         let value = match &self.origin {
             Origin::RowEnd if self.kind == "timestamp" => {
                 format!("IF({name} < {END_OF_HISTORY}, {name}, 'current')")
@@ -142,12 +210,17 @@ impl Column {
             _ if self.is("float double") => format!("CAST({name} AS DOUBLE)"),
             // A dump can change a member's text.
             _ if self.is("enum set") => {
-                format!("CONCAT(CAST({name} AS UNSIGNED), ':', MD5({name}))")
+                format!("CONCAT(CAST({name} AS UNSIGNED), ':', {})", digest(name))
             }
+            // MariaDB's JSON is a kind of text.
+            _ if self.is("json") => {
+                format!("CONCAT({}, {})", digest(name), digest(&json_types(name)))
+            }
+            _ if self.is("vector") => digest(&format!("CAST({name} AS BINARY)")),
             _ if self.is("bit year") => format!("CAST({name} AS UNSIGNED)"),
             _ if self.is_short_string() => format!("CONCAT(LENGTH({name}), ':', BINARY {name})"),
             _ if self.is_number() || self.is("date datetime timestamp time") => name.clone(),
-            _ => format!("MD5({name})"),
+            _ => digest(name),
         };
         format!("IFNULL(BINARY {value}, 'N')")
     }
@@ -164,6 +237,7 @@ pub struct Table {
     pub is_sequence: bool,
     /// The places of the primary key's first columns, as far as they can bound a chunk.
     key: Vec<usize>,
+    flavor: Flavor,
 }
 
 impl Table {
@@ -174,15 +248,18 @@ impl Table {
     pub fn describe(session: &mut dyn Sql, name: &TableName) -> Result<Option<Table>> {
         let this = format!("table_schema = {} AND table_name = {}", quote(&name.0), quote(&name.1));
         let found = session.rows(&format!(
-            "SELECT table_type FROM information_schema.tables WHERE {this} AND table_type <> 'VIEW'"
+            "SELECT table_type, VERSION() FROM information_schema.tables WHERE {this} AND table_type <> 'VIEW'"
         ))?;
-        let Some(kind) = found.into_iter().flatten().next() else { return Ok(None) };
+        let Some(found) = found.into_iter().next() else { return Ok(None) };
+        let [kind, version] = fields(found)?;
+        let flavor = Flavor::of_version(&version);
         let described = session.rows(&format!(
             "SELECT column_name, data_type, column_type, IF(data_type IN ('enum', 'set'), '', \
              IFNULL(character_set_name, '')), extra, IFNULL(generation_expression, '') \
              FROM information_schema.columns WHERE {this} ORDER BY ordinal_position"
         ))?;
-        let mut columns: Vec<_> = described.into_iter().map(column).collect::<Result<_>>()?;
+        let mut columns: Vec<_> =
+            described.into_iter().map(|row| column(row, dialect(flavor))).collect::<Result<_>>()?;
         if kind == "SYSTEM VERSIONED" && columns.iter().all(|of| of.origin != Origin::RowEnd) {
             columns.extend([("row_start", Origin::RowStart), ("row_end", Origin::RowEnd)].map(
                 |(name, origin)| Column {
@@ -204,7 +281,13 @@ impl Table {
             (prefix.is_empty() && columns[place].can_bound()).then_some(place)
         };
         let key = parts.iter().map_while(place).collect();
-        Ok(Some(Table { name: name.clone(), columns, is_sequence: kind == "SEQUENCE", key }))
+        Ok(Some(Table {
+            name: name.clone(),
+            columns,
+            is_sequence: kind == "SEQUENCE",
+            key,
+            flavor,
+        }))
     }
 
     /// Whether it keeps the history of its rows.
@@ -295,24 +378,27 @@ impl Table {
         chunk: &Chunk,
         columns: impl Iterator<Item = &'a Column>,
     ) -> Result<String> {
-        let values: Vec<_> = columns.map(Column::fingerprint).chain(["''".to_owned()]).collect();
+        let dialect = dialect(self.flavor);
+        let values = columns.map(|column| column.fingerprint(dialect));
+        let values: Vec<_> = values.chain(["''".to_owned()]).collect();
+        let row = (dialect.digest)(&format!("CONCAT_WS(',', {})", values.join(", ")));
         Ok(format!(
-            "SELECT COUNT(*), SUM(CAST(CONV(LEFT(MD5(CONCAT_WS(',', {})), 16), 16, 10) AS UNSIGNED)) FROM {} WHERE {}",
-            values.join(", "),
+            "SELECT COUNT(*), {} FROM {} WHERE {}",
+            (dialect.sum)(&format!("CAST(CONV(LEFT({row}, 16), 16, 10) AS UNSIGNED)")),
             self.source(),
             self.condition(chunk)?
         ))
     }
 }
 
-fn column(described: Vec<String>) -> Result<Column> {
+fn column(described: Vec<String>, dialect: &Dialect) -> Result<Column> {
     let [name, kind, declared, charset, extra, formula] = fields(described)?;
     let origin = match &*formula {
         "" => Origin::Given,
         "ROW START" => Origin::RowStart,
         "ROW END" => Origin::RowEnd,
         _ if extra.contains("VIRTUAL") => Origin::Virtual,
-        _ => Origin::Stored(formula),
+        _ => Origin::Stored((dialect.formula)(&formula)),
     };
     let charset = Some(charset).filter(|charset| !charset.is_empty());
     Ok(Column { name: identifier(&name), kind, declared, charset, origin })
@@ -335,4 +421,37 @@ pub fn least_risk(session: &mut dyn Sql, name: &TableName) -> Result<Option<Risk
         "0" => Risk::Cascade,
         _ => Risk::PartialRow,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksums_of_mariadb_are_those_of_earlier_releases() -> Result<()> {
+        let described = |name: &str, kind: &str| {
+            column([name, kind, kind, "", "", ""].map(str::to_owned).to_vec(), &MARIADB)
+        };
+        let table = Table {
+            name: ("d".to_owned(), "t".to_owned()),
+            columns: vec![described("e", "enum")?, described("l", "longtext")?],
+            is_sequence: false,
+            key: Vec::new(),
+            flavor: Flavor::Mariadb,
+        };
+        assert_eq!(
+            table.checksum(&Chunk::default(), table.stored())?,
+            "SELECT COUNT(*), SUM(CAST(CONV(LEFT(MD5(CONCAT_WS(',', IFNULL(BINARY CONCAT(CAST(`e` AS UNSIGNED), ':', \
+             MD5(`e`)), 'N'), IFNULL(BINARY MD5(`l`), 'N'), '')), 16), 16, 10) AS UNSIGNED)) FROM `d`.`t` WHERE TRUE"
+        );
+        Ok(())
+    }
+
+    #[test]
+    fn an_expression_of_mysql_gets_its_quotes_and_characters_back() {
+        assert_eq!(
+            unescape_formula(r"concat(`a`,_utf8mb4\'\\\'Ã©\')"),
+            r"concat(`a`,_utf8mb4'\'é')"
+        );
+    }
 }

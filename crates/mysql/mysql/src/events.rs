@@ -3,10 +3,15 @@
 //! ```text
 //! event      time (4)  kind (1)  server (4)  length (4)  end in the file (4)  flags (2)  body  [checksum (4)]
 //! table map  id (6)  flags (2)  database  table  columns  a type for each ...
-//! rows       id (6)  flags (2)  columns  a bit for each  [the same for the new row of an update] ...
+//! rows       id (6)  flags (2)  [extras]  columns  a bit for each  [the same for the new row of an update] ...
+//! extras     length, with these two bytes (2)  ...
+//! payload    (field  length  value) ...  0  the events of a transaction, without checksums and usually compressed
 //! ```
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Read as _};
+
+use mywire::sql::tokens;
 
 pub(crate) const HEADER_BYTES: usize = 19;
 pub(crate) const KIND_AT: usize = 4;
@@ -17,10 +22,18 @@ pub(crate) const COMPRESSED_QUERY: u8 = 165;
 const LOAD_QUERY: u8 = 18;
 const TABLE_MAP: u8 = 19;
 const INCIDENT: u8 = 26;
-/// Plain and compressed.
-const INSERT: [u8; 2] = [23, 166];
-const UPDATE: [u8; 2] = [24, 167];
-const DELETE: [u8; 2] = [25, 168];
+/// MariaDB's, plain and compressed, and then MySQL's.
+const INSERT: [u8; 3] = [23, 166, 30];
+const UPDATE: [u8; 4] = [24, 167, 31, PARTIAL_UPDATE];
+const DELETE: [u8; 3] = [25, 168, 32];
+/// Its new rows may have the changes of a JSON document in place of the document.
+const PARTIAL_UPDATE: u8 = 39;
+const WITH_EXTRAS: [u8; 4] = [30, 31, 32, PARTIAL_UPDATE];
+const PAYLOAD: u8 = 40;
+/// The field of a payload that names its compression, and that field's values.
+const COMPRESSION: usize = 2;
+const ZSTD: usize = 0;
+const UNCOMPRESSED: usize = 255;
 /// Flags of a rows event.
 const ENDS_STATEMENT: u8 = 1;
 const WITHOUT_CHECKS: u8 = 2 | 4;
@@ -105,13 +118,49 @@ impl Changes {
             QUERY if let Some(query) = Query::parse(body) => return Some(query.text),
             QUERY | COMPRESSED_QUERY | LOAD_QUERY | INCIDENT => None,
             TABLE_MAP => self.add_table(body),
-            _ if [INSERT, UPDATE, DELETE].as_flattened().contains(&kind) => {
+            PAYLOAD => self.add_payload(body),
+            _ if INSERT.contains(&kind) || UPDATE.contains(&kind) || DELETE.contains(&kind) => {
                 self.add_rows(kind, body)
             }
             _ => Some(()),
         };
         self.is_opaque |= understood.is_none();
         None
+    }
+
+    fn add_payload(&mut self, mut body: &[u8]) -> Option<()> {
+        let mut compression = None;
+        while let field @ 1.. = take_count(&mut body)? {
+            let length = take_count(&mut body)?;
+            let mut value = body.split_off(..length)?;
+            if field == COMPRESSION {
+                compression = take_count(&mut value);
+            }
+        }
+        match compression? {
+            ZSTD => self.add_all(&mut BufReader::new(zstd::Decoder::with_buffer(body).ok()?)),
+            UNCOMPRESSED => self.add_all(&mut body),
+            _ => None,
+        }
+    }
+
+    /// A statement among these events is not returned, so it is understood only if it changes no table.
+    fn add_all(&mut self, events: &mut dyn BufRead) -> Option<()> {
+        events.fill_buf().ok()?.first()?;
+        while !events.fill_buf().ok()?.is_empty() {
+            let mut event = vec![0; HEADER_BYTES];
+            events.read_exact(&mut event).ok()?;
+            let length = u32::from_le_bytes(*event[LENGTH_AT..].first_chunk()?);
+            let rest = u64::from(length).checked_sub(HEADER_BYTES as u64)?;
+            let read = (&mut *events).take(rest).read_to_end(&mut event).ok()?;
+            if read as u64 != rest || event[KIND_AT] == PAYLOAD {
+                return None;
+            }
+            if let Some(text) = self.add(&event) {
+                tokens(text).next().filter(|verb| verb.is("BEGIN COMMIT ROLLBACK SAVEPOINT XA"))?;
+            }
+        }
+        Some(())
     }
 
     fn add_table(&mut self, body: &[u8]) -> Option<()> {
@@ -133,6 +182,10 @@ impl Changes {
 
     fn add_rows(&mut self, kind: u8, body: &[u8]) -> Option<()> {
         let (&[id @ .., flags, _], mut rest) = body.split_first_chunk::<8>()?;
+        if WITH_EXTRAS.contains(&kind) {
+            let length = u16::from_le_bytes(*rest.first_chunk()?);
+            rest.split_off(..usize::from(length))?;
+        }
         let count = take_count(&mut rest)?;
         let (is_insert, bytes) = (INSERT.contains(&kind), count.div_ceil(8));
         let is_whole =
@@ -148,6 +201,7 @@ impl Changes {
                 self.risks.insert((table.name.clone(), Risk::PartialRow));
             }
             if !is_new_whole && !DELETE.contains(&kind)
+                || kind == PARTIAL_UPDATE
                 || is_insert && flags & WITHOUT_CHECKS == WITHOUT_CHECKS
             {
                 self.inexact.insert(table.name.clone());
@@ -232,8 +286,58 @@ mod tests {
         assert_eq!(found.risks.last().map(|(_, risk)| *risk), Some(Risk::PartialRow));
     }
 
+    /// The same with MySQL's event for rows, which here has two bytes of extras.
+    fn with_extras(kind: u8, columns: &[u8]) -> Vec<Vec<u8>> {
+        let mut events = statement(kind, 1, 0, &[]);
+        events[2] = event(kind, 1, ENDS_STATEMENT, &[&[4, 0, 9, 9, 2], columns].concat());
+        events
+    }
+
+    fn payload(mut events: Vec<Vec<u8>>) -> Vec<u8> {
+        for event in &mut events {
+            let length = event.len() as u32;
+            event[LENGTH_AT..][..4].copy_from_slice(&length.to_le_bytes());
+        }
+        let compressed = zstd::encode_all(&events.concat()[..], 1).expect("compressed");
+        [&[PAYLOAD; HEADER_BYTES][..], &[2, 1, 0, 3, 3, 252, 9, 9, 0], &compressed].concat()
+    }
+
+    #[test]
+    fn the_rows_of_mysql_are_read_also_in_a_compressed_transaction() {
+        for (kind, columns, expected) in
+            [(30, [3, 0], 0), (31, [3, 3], 0), (31, [3, 2], 1), (32, [1, 0], 0), (39, [3, 3], 1)]
+        {
+            let events = with_extras(kind, &columns);
+            for found in [changes(&events), changes(&[payload(events.clone())])] {
+                assert_eq!(
+                    (found.tables.len(), found.inexact.len(), found.is_opaque),
+                    (2, expected, false),
+                    "kind {kind}, {columns:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_compressed_statement_is_opaque_unless_it_only_controls_the_transaction() {
+        for (text, is_opaque) in [("BEGIN", false), ("DELETE FROM t", true)] {
+            let head = [&[QUERY; HEADER_BYTES][..], &[0; QUERY_HEAD_BYTES + 1]].concat();
+            let found = changes(&[payload(vec![[&head, text.as_bytes()].concat()])]);
+            assert_eq!(found.is_opaque, is_opaque, "{text}");
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(57), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_payload_that_is_cut_short_is_opaque_and_damage_causes_no_panic(at in any::<prop::sample::Index>(), byte: u8) {
+            let mut event = payload(with_extras(31, &[3, 3]));
+            let at = HEADER_BYTES + at.index(event.len() - HEADER_BYTES);
+            prop_assert!(changes(&[event[..at].to_vec()]).is_opaque);
+            event[at] = byte;
+            prop_assert!(changes(&[event]).tables.len() <= 3);
+        }
 
         #[test]
         fn an_event_that_is_cut_short_is_opaque(which in 0..3usize, cut in 1..10usize) {
