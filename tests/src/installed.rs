@@ -61,6 +61,13 @@ pub fn mariadb() -> bool {
     program(&mariadbd().to_string_lossy())
 }
 
+/// MySQL's server of a series.
+#[must_use]
+pub fn mysql(series: &str) -> bool {
+    let server = std::env::var_os(format!("SIXFOLD_MYSQLD_{}", series.replace('.', "_")));
+    report(server.is_some_and(|server| can_run(Path::new(&server))), &format!("MySQL {series}"))
+}
+
 /// Helm and Kubernetes' programs.
 #[must_use]
 pub fn kubernetes() -> bool {

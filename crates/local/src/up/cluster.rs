@@ -159,6 +159,13 @@ impl Main {
             retry(supervisor, "the cluster", &mut request)?;
         }
         let Some(cluster) = started else { return Ok(None) };
+        let (profile, version) = (cluster.engine.profile(), &cluster.engine.version);
+        if profile.server != profile.title {
+            say(&format!(
+                "the server is {} {version}; --engine-version chooses another for a new cluster",
+                profile.server
+            ));
+        }
         let (id, name, parameters) = (cluster.endpoints_id(), cluster.name, cluster.parameters);
         Ok(Some(Main { control, name, id, parameters, failed_since: None }))
     }

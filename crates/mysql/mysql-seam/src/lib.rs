@@ -39,6 +39,10 @@ pub const STATUS_SOCKET: &str = "status.sock";
 /// Where in that folder the library serves the daemon's sessions. A replica's server adds a dot and its number.
 #[doc(hidden)]
 pub const ADMIN_SOCKET: &str = "admin.sock";
+/// On that socket of a MySQL writer, this takes the place of a statement. It begins a transaction with a snapshot, and
+/// gives the snapshot's place in the binary log.
+#[doc(hidden)]
+pub const SNAPSHOT_AT_END_OF_LOG: &str = "SIXFOLD SNAPSHOT";
 /// The environment variable with the server's release, such as `10.11.18`.
 pub const RELEASE: &str = "SIXFOLD_MYSQL_RELEASE";
 /// What the daemon's sessions begin with. The global values are the user's.

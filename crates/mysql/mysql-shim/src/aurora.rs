@@ -1,34 +1,13 @@
 //! What Aurora's clients look for: `@@aurora_version`, `@@aurora_server_id` and
 //! `information_schema.replica_host_status`, whose rows come from the daemon.
 
-use std::ffi::{CStr, CString, c_int, c_uint, c_void};
-use std::os::unix::net::UnixStream;
+use std::ffi::{CString, c_int, c_uint, c_void};
 use std::ptr::{NonNull, null};
 
-use mysql_seam::STATUS_SOCKET;
-
+use crate::host_status::{self, COLUMNS, Type};
 use crate::server::plugins::{self, Plugin};
 use crate::server::rows::{self, Field};
 use crate::server::symbols::{Session, Text, functions, is_series_10, required};
-
-#[derive(Clone, Copy)]
-enum Type {
-    Text,
-    Number,
-    /// Seconds since 1970.
-    Time,
-}
-
-/// In the order of the daemon's answer, which has a line of values between tabs for each row.
-const COLUMNS: [(&CStr, Type); 7] = [
-    (c"SERVER_ID", Type::Text),
-    (c"SESSION_ID", Type::Text),
-    (c"CPU", Type::Number),
-    (c"DURABLE_LSN", Type::Number),
-    (c"IS_CURRENT", Type::Number),
-    (c"REPLICA_LAG_IN_MILLISECONDS", Type::Number),
-    (c"LAST_UPDATE_TIMESTAMP", Type::Time),
-];
 
 /// The server's description of a column in `information_schema`. One without a name ends the list.
 #[repr(C)]
@@ -106,13 +85,12 @@ unsafe extern "C" fn describe(table: *mut c_void) -> c_int {
 }
 
 unsafe extern "C" fn fill(session: Session, table: *mut c_void, _condition: *mut c_void) -> c_int {
-    let answer =
-        UnixStream::connect(format!("../run/{STATUS_SOCKET}")).and_then(std::io::read_to_string);
+    let answer = host_status::read();
     // SAFETY: the server has opened the table with the columns that `describe` gave.
     unsafe {
         let fields = rows::fields(table);
         let charset = required(c"my_charset_utf8mb4_bin");
-        for row in answer.unwrap_or_default().lines() {
+        for row in answer.lines() {
             for ((value, (_, kind)), field) in row.split('\t').zip(COLUMNS).zip(&fields) {
                 match kind {
                     Type::Text => store_text(*field, value.as_ptr(), value.len(), charset),

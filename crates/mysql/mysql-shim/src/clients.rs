@@ -10,20 +10,19 @@ use interpose::{export, raw};
 use libc::{size_t, sockaddr, sockaddr_in, socklen_t, ssize_t, syscall};
 
 use crate::descriptors::{self, Client, Kind};
-use crate::handoff;
-use crate::sessions::drain;
 use crate::shim::{self, Shim};
 use crate::support::{Outcome, outcome, to_c};
+use crate::{drain, handoff};
 
-pub fn hold_reply(shim: &Shim, fd: c_int) {
+pub fn hold_reply(shim: &Shim) {
     shim.stream.sync_own((shim.dialect.relies_on_deferred_sync)());
     shim.board.wait_for_lease();
-    drain::before_reply(shim, fd);
+    (shim.dialect.before_reply)(shim);
 }
 
 unsafe fn reply(fd: c_int, from: *const c_void, length: size_t, flags: c_int) -> ssize_t {
     if let Some(shim) = shim::get() {
-        hold_reply(shim, fd);
+        hold_reply(shim);
     }
     // SAFETY: the caller's promise about `from`.
     unsafe { raw::send(fd, from, length, flags) }

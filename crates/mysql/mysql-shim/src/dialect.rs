@@ -28,6 +28,10 @@ pub struct Dialect {
     pub install: fn(&'static Shim),
     /// Runs before the server reads a client's login.
     pub before_login: fn(),
+    /// Runs before the server sends anything to a client.
+    pub before_reply: fn(&Shim),
+    /// Why the server must not create a file with this path in the volume.
+    pub refusal_of_file: fn(&[u8]) -> Option<&'static str>,
     /// Whether this thread's sync of the redo log may return at once, because a later wait covers it (`mysql` M1).
     pub may_defer_sync: fn() -> bool,
     /// Whether this thread's reply has to wait for the syncs that other threads have deferred.
@@ -45,6 +49,8 @@ const MARIADB: Dialect = Dialect {
     declare: aurora::declare,
     install: sessions::install,
     before_login: sessions::generated::wait_until_learned,
+    before_reply: sessions::before_reply,
+    refusal_of_file: |_| None,
     may_defer_sync: || sessions::phase::get() == sessions::phase::Phase::Committing,
     relies_on_deferred_sync: || false,
 };
@@ -60,8 +66,10 @@ const MYSQL: Dialect = Dialect {
     declare: mysql::declare,
     install: mysql::install,
     before_login: || {},
+    before_reply: |_| {},
+    refusal_of_file: mysql::refusals::of_file,
     may_defer_sync: || true,
-    relies_on_deferred_sync: || !mysql::statements::commits_through_binlog(),
+    relies_on_deferred_sync: || !mysql::events::commits_through_binlog(),
 };
 
 /// The dialect of the server that the daemon has started.

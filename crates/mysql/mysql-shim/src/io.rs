@@ -10,10 +10,10 @@ use mysql_seam::Event;
 
 use crate::checked::Opened;
 use crate::descriptors::{self, Content, Kind};
-use crate::pages;
-use crate::sessions::{drain, notes, refusals};
+use crate::sessions::{notes, refusals};
 use crate::shim::Shim;
 use crate::support::{Outcome, is_full, lock, outcome, to_c};
+use crate::{drain, pages};
 
 /// A larger write becomes several events, which bounds the daemon's buffer.
 const EVENT_BYTES_MAX: usize = 1 << 20;
@@ -114,7 +114,7 @@ pub unsafe fn write_any(fd: c_int, from: *const u8, length: size_t) -> ssize_t {
             }),
             // TLS libraries use `write` instead of `send`.
             Some((shim, Kind::Client(_))) => {
-                crate::clients::hold_reply(shim, fd);
+                crate::clients::hold_reply(shim);
                 write()
             }
             Some((_, Kind::Log | Kind::LogSegment | Kind::Space(_))) => Err(libc::EPERM),

@@ -5,7 +5,7 @@
 //! Reading order: `support`, `shim` (the process's state), `dialect` (what differs between the servers), `stream` (events and
 //! durability), `log` (InnoDB's redo), `requests` (to the daemon), `space`, `cache` and `pages` (tablespace files), `checked` (the
 //! other files), `inspection` and `admin_socket` (the daemon's requests), `paths` and `descriptors` (what a call refers to),
-//! `server`, `aurora` and `sessions` (inside MariaDB), `mysql` (inside MySQL), `handoff` (a router's clients), and then the
+//! `host_status`, `peers` and `drain` (a replica's clients), `server`, `aurora` and `sessions` (inside MariaDB), `mysql` (inside MySQL), `handoff` (a router's clients), and then the
 //! exported names: `names`, `io`, `lengths`, `temporary`, `clients` and `rare_calls`.
 
 #![expect(unsafe_code, reason = "exports of the C library's names, with its signatures")]
@@ -17,7 +17,9 @@ mod checked;
 mod clients;
 mod descriptors;
 mod dialect;
+mod drain;
 mod handoff;
+mod host_status;
 mod inspection;
 mod io;
 mod lengths;
@@ -27,6 +29,7 @@ mod mysql;
 mod names;
 mod pages;
 mod paths;
+mod peers;
 mod rare_calls;
 mod requests;
 mod server;

@@ -74,6 +74,9 @@ unsafe fn open_at(at: c_int, path: *const c_char, flags: c_int, mode: mode_t) ->
         });
     }
     if let (true, Place::Carried(name)) = (creates, &place) {
+        if let Some(why) = (shim.dialect.refusal_of_file)(name) {
+            return to_c(Err(refusals::refuse(1235, why)));
+        }
         crate::missing::check_carried(shim, name);
     }
     let result = to_c(match place {

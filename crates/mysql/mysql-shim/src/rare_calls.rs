@@ -78,7 +78,7 @@ unsafe fn splice_any(
 
 unsafe fn send_message(fd: c_int, message: *const libc::msghdr, flags: c_int) -> ssize_t {
     if let Some((shim, Kind::Client(_))) = descriptors::get(fd) {
-        clients::hold_reply(shim, fd);
+        clients::hold_reply(shim);
     }
     // SAFETY: the caller's promise about `message`.
     unsafe { syscall(libc::SYS_sendmsg, fd, message, flags) as ssize_t }

@@ -42,6 +42,8 @@ struct State {
     events: u64,
     /// Where their redo ends.
     lsn: u64,
+    /// The number and the length of the binary log that is being written.
+    binlog_end: Option<(u64, u64)>,
 }
 
 /// The right to send. Held across an operation on a name and its event, so that both have the same order. A file's own
@@ -53,7 +55,7 @@ pub struct Sender<'a> {
 
 impl Stream {
     pub fn new(fd: Option<c_int>, board: &'static SharedBoard, lsn: u64) -> Stream {
-        let state = Mutex::new(State { held: Vec::new(), events: 0, lsn });
+        let state = Mutex::new(State { held: Vec::new(), events: 0, lsn, binlog_end: None });
         Stream {
             fd,
             board,
@@ -103,6 +105,10 @@ impl Stream {
         }
     }
 
+    pub fn binlog_end(&self) -> Option<(u64, u64)> {
+        lock(&self.state).binlog_end
+    }
+
     pub fn on_close(&self, fd: c_int) {
         self.binlog.compare_exchange(fd, NO_FILE, SeqCst, SeqCst).ok(); // usually it is another file
     }
@@ -146,8 +152,18 @@ impl Sender<'_> {
     fn track(&mut self, event: Event<'_>) {
         match event {
             Event::Redo(start, bytes) => self.state.lsn = start + bytes.len() as u64,
-            Event::Open { handle, path, is_empty: true } if binlog_number(path).is_some() => {
+            Event::Open { handle, path, is_empty: true }
+                if let Some(number) = binlog_number(path) =>
+            {
                 self.stream.binlog.store(handle as c_int, SeqCst);
+                self.state.binlog_end = Some((number, 0));
+            }
+            Event::Write { handle, at, bytes }
+                if handle as c_int == self.stream.binlog.load(SeqCst) =>
+            {
+                if let Some((_, length)) = &mut self.state.binlog_end {
+                    *length = (at + bytes.len() as u64).max(*length);
+                }
             }
             _ => {}
         }

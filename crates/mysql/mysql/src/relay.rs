@@ -86,7 +86,12 @@ impl Relay {
         }
         if preamble == chunks::PREAMBLE {
             // The replica tries again.
-            return chunks::answer(caller, &self.dir).map_err(|_| Ended::Gone);
+            return chunks::answer(
+                caller,
+                &self.dir,
+                crate::dialect::of(*lock(&self.shared.flavor)),
+            )
+            .map_err(|_| Ended::Gone);
         }
         if let Err(error) = self.provide_account() {
             tracing::warn!(%error, "cannot create the account {REPLICA_USER}");

@@ -47,7 +47,7 @@ impl ReplicaSettings {
                 ensure!(self.compare_interval <= DAY, "{name} must be at most 1d; 0 turns it off");
             }
             _ => bail!(
-                "there is no setting {name}; MariaDB's replicas have sixfold.replica_hold_time, \
+                "there is no setting {name}; this edition's replicas have sixfold.replica_hold_time, \
                  sixfold.replica_hold_percent and sixfold.replica_compare_interval"
             ),
         }

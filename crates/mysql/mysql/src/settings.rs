@@ -2,30 +2,12 @@
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::dialect::{self, Change, Dialect, Options};
+use crate::dialect::{self, Change, Dialect, Options, Reader};
 use crate::replica_settings::{self, ReplicaSettings};
 
-const REPLICA_DEFAULTS: &[(&str, &str)] =
-    &[("slave_parallel_threads", "4"), ("max_relay_log_size", "16M")];
-/// What keeps a replica equal to the writer (rule M12). These are locked there.
-const ON_REPLICAS: &[(&str, &str)] = &[
-    ("read_only", "1"),
-    ("event_scheduler", "OFF"),
-    ("gtid_strict_mode", "0"),
-    ("init_slave", ""),
-    ("secure_timestamp", "NO"),
-    ("slave_ddl_exec_mode", "STRICT"),
-    ("slave_exec_mode", "STRICT"),
-    ("slave_max_allowed_packet", "1G"),
-    ("slave_max_statement_time", "0"),
-    ("slave_net_timeout", "2000000"),
-    ("slave_run_triggers_for_rbr", "NO"),
-    ("slave_type_conversions", ""),
-    ("read_binlog_speed_limit", "0"),
-    ("rpl_semi_sync_slave_enabled", "0"),
-];
 /// Options with these words are meant for the writer's replication from other servers.
-const NOT_FOR_REPLICAS: [&str; 3] = ["replicate_", "master_info_file", "relay_log_in"];
+const NOT_FOR_REPLICAS: [&str; 4] =
+    ["replicate_", "master_info_file", "relay_log_in", "semi_sync_replica"];
 
 /// These change what DDL does, and the binary log leaves them out.
 const UNLOGGED: [&str; 5] = ["old", "default_regex", "default_week", "div_prec", ROW_FORMAT];
@@ -162,6 +144,7 @@ fn log_bytes(value: &str) -> anyhow::Result<u64> {
 #[derive(Clone)]
 pub(crate) struct Settings {
     options: &'static Options,
+    reader: &'static Reader,
     given: Vec<(String, String)>,
     /// The size of InnoDB's log file.
     pub log_bytes: u64,
@@ -181,9 +164,15 @@ impl Settings {
         {
             replica.set(name, value)?;
         }
-        let options = &dialect.options;
-        let mut settings =
-            Settings { options, given, log_bytes: LOG_BYTES_DEFAULT, replica, keeps_binlog };
+        let (options, reader) = (&dialect.options, &dialect.reader);
+        let mut settings = Settings {
+            options,
+            reader,
+            given,
+            log_bytes: LOG_BYTES_DEFAULT,
+            replica,
+            keeps_binlog,
+        };
         let log_size = options.log_size.and_then(|name| settings.get(name));
         settings.log_bytes = log_size.map_or(Ok(LOG_BYTES_DEFAULT), log_bytes)?;
         Ok(settings)
@@ -232,11 +221,7 @@ impl Settings {
         let given = self.given.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let log_bytes = self.log_bytes.to_string();
         let (defaults, of_role) = if is_replica {
-            (
-                REPLICA_DEFAULTS,
-                [ON_REPLICAS, &[("replicate_same_server_id", "1"), ("skip_slave_start", "1")]]
-                    .concat(),
-            )
+            (self.reader.defaults, [self.reader.locked, self.reader.fixed].concat())
         } else {
             (&[][..], self.options.writer.to_vec())
         };
@@ -308,13 +293,14 @@ fn is_in(series: &str, name: &str) -> bool {
 
 /// The variables that `SET` must refuse.
 pub(crate) fn locked(series: &str, is_replica: bool) -> Vec<&'static str> {
-    let options = &dialect::of_version(series).options;
+    let Dialect { options, reader, .. } = dialect::of_version(series);
     let dynamic = options
         .fixed
         .iter()
         .filter(|(name, _, change, _)| *change == Change::AtRunTime && is_in(series, name));
     let of_role =
-        ON_REPLICAS.iter().map(|(name, _)| *name).chain([ROW_FORMAT]).filter(|_| is_replica);
+        reader.locked.iter().map(|(name, _)| *name).chain(reader.also_locked.iter().copied());
+    let of_role = of_role.chain([ROW_FORMAT]).filter(|_| is_replica);
     dynamic.map(|(name, ..)| *name).chain(options.log_size).chain(of_role).collect()
 }
 

@@ -17,7 +17,7 @@ pub(crate) const OK: u8 = 0;
 pub(crate) const END: u8 = 0xfe;
 pub(crate) const MORE_RESULTS: u8 = 8;
 /// With `caching_sha2_password`, the server either knows the proof, or asks for the password itself.
-const PROOF_IS_KNOWN: &[u8] = &[1, 3];
+pub(crate) const PROOF_IS_KNOWN: &[u8] = &[1, 3];
 const SEND_PASSWORD: &[u8] = &[1, 4];
 
 /// Why a request failed.
@@ -239,7 +239,7 @@ pub(crate) fn prove(password: &str, challenge: &[u8]) -> Vec<u8> {
 }
 
 /// The answer to a `caching_sha2_password` challenge.
-fn prove_with_sha2(password: &str, challenge: &[u8]) -> Vec<u8> {
+pub(crate) fn prove_with_sha2(password: &str, challenge: &[u8]) -> Vec<u8> {
     if password.is_empty() {
         return Vec::new();
     }

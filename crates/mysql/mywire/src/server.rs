@@ -2,7 +2,9 @@
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 
-use crate::client::{CAPABILITIES, END, MORE_RESULTS, OK, UTF8MB4, prove};
+use crate::client::{
+    CAPABILITIES, END, MORE_RESULTS, OK, PROOF_IS_KNOWN, UTF8MB4, prove, prove_with_sha2,
+};
 use crate::packet::{self, PAYLOAD_BYTES_MAX, ServerError};
 
 const AUTOCOMMIT: u8 = 2;
@@ -64,25 +66,66 @@ impl<S: Read + Write> Connection<S> {
         challenge: &[u8; 20],
         password: Option<&str>,
     ) -> io::Result<Connection<S>> {
+        let expected = password.map(|password| prove(password, challenge));
+        let mut client =
+            Connection::admit(stream, version, challenge, b"mysql_native_password", expected)?;
+        client.reply(&Reply::Done(0), false);
+        Ok(client)
+    }
+
+    /// The same with `caching_sha2_password`, which is all that MySQL 9.7 has built in.
+    #[doc(hidden)]
+    pub fn accept_with_sha2(
+        stream: S,
+        version: &str,
+        challenge: &[u8; 20],
+        password: Option<&str>,
+    ) -> io::Result<Connection<S>> {
+        let expected = password.map(|password| prove_with_sha2(password, challenge));
+        let mut client =
+            Connection::admit(stream, version, challenge, b"caching_sha2_password", expected)?;
+        client.send(PROOF_IS_KNOWN);
+        client.reply(&Reply::Done(0), false);
+        Ok(client)
+    }
+
+    /// Greets a client, and refuses it unless its login has the expected proof.
+    fn admit(
+        stream: S,
+        version: &str,
+        challenge: &[u8; 20],
+        method: &[u8],
+        expected: Option<Vec<u8>>,
+    ) -> io::Result<Connection<S>> {
         let mut client =
             Connection { stream: BufReader::new(stream), sequence: 0, unsent: Vec::new() };
         let flags = CAPABILITIES.to_le_bytes();
         let fixed = [0, flags[0], flags[1], UTF8MB4, AUTOCOMMIT, 0, flags[2], flags[3], 21];
         let (first, second) = challenge.split_at(8);
-        let method = b"\0mysql_native_password\0";
         client.send(
-            &[&[10], version.as_bytes(), &[0; 5], first, &fixed, &[0; 10], second, method].concat(),
+            &[
+                &[10],
+                version.as_bytes(),
+                &[0; 5],
+                first,
+                &fixed,
+                &[0; 10],
+                second,
+                &[0],
+                method,
+                &[0],
+            ]
+            .concat(),
         );
         let login = client.command()?;
-        let proof = packet::plain_login(&login).and_then(|user| {
-            login.get(LOGIN_HEAD_BYTES + user.len() + 2..)?.get(..challenge.len())
-        });
-        if password.is_some_and(|password| proof != Some(&prove(password, challenge))) {
+        let proof = packet::plain_login(&login)
+            .and_then(|user| login.get(LOGIN_HEAD_BYTES + user.len() + 2..));
+        if expected.is_some_and(|expected| !proof.is_some_and(|proof| proof.starts_with(&expected)))
+        {
             let error = ServerError { code: 1045, message: "Access denied".to_owned() };
             client.reply(&Reply::Error(error), false);
             return client.flush().and(Err(ErrorKind::PermissionDenied.into()));
         }
-        client.reply(&Reply::Done(0), false);
         Ok(client)
     }
 

@@ -7,7 +7,7 @@ use tests::cluster::PATIENCE;
 use tests::{Cluster, rounds};
 
 use super::harness::{Session, connect, login, ready, up, value};
-use super::workload::{Workload, ensure_equal, read_all, seeds};
+use super::workload::{Templates, Workload, ensure_equal, read_all, seeds};
 
 const EPISODES: usize = 6;
 const SCHEMA: &str = "CREATE OR REPLACE DATABASE f; USE f; CREATE TABLE loaded (id INT PRIMARY KEY, code INT UNIQUE);
@@ -69,14 +69,21 @@ const KNOWN: [(&str, bool); 15] = [
     ("CREATE OR REPLACE DATABASE f", true),
 ];
 
-struct Pair {
+pub(super) struct Pair {
     writer: Session,
     replica: u16,
 }
 
 impl Pair {
+    pub fn new(cluster: &Cluster) -> Result<Pair> {
+        let (replica, mut writer) =
+            (ready(cluster, "replica-1", "replica")?, connect(cluster.writer_port())?);
+        writer.query("CREATE DATABASE marks; CREATE TABLE marks.last SELECT 0 AS n")?;
+        Ok(Pair { writer, replica })
+    }
+
     /// A later move would hide a difference, so this is called after each step. Returns the replica's server.
-    fn compare(&mut self) -> Result<String> {
+    pub fn compare(&mut self) -> Result<String> {
         let mark =
             value(&mut self.writer, "UPDATE marks.last SET n = n + 1; SELECT n FROM marks.last")?;
         let (expected, begun) = (read_all(&mut self.writer, "= 'f'")?, Instant::now());
@@ -121,19 +128,30 @@ fn check_known(cluster: &Cluster, pair: &mut Pair) -> Result<()> {
     Ok(())
 }
 
+/// The comparison in the background would hide a difference too.
+pub(super) const OPTIONS: [&str; 2] = ["--replicas=1", "--set=sixfold.replica_compare_interval=0"];
+
 pub(super) fn check(series: &str) -> Result<()> {
-    // The comparison in the background would hide a difference too.
-    let options =
-        ["--replicas=1", "--set=sixfold.replica_compare_interval=0", "--engine-version", series];
-    let Some(cluster) = up(&options, &[])? else { return Ok(()) };
-    let (port, replica) = (cluster.writer_port(), ready(&cluster, "replica-1", "replica")?);
-    let mut pair = Pair { writer: connect(port)?, replica };
-    pair.writer.query("CREATE DATABASE marks; CREATE TABLE marks.last SELECT 0 AS n")?;
+    let Some(cluster) = up(&[&OPTIONS[..], &["--engine-version", series]].concat(), &[])? else {
+        return Ok(());
+    };
+    let mut pair = Pair::new(&cluster)?;
     check_known(&cluster, &mut pair)?;
-    super::generated::check_upserts(&mut connect(port)?)?;
+    super::generated::check_upserts(&mut connect(cluster.writer_port())?)?;
+    check_seeds(&cluster, &mut pair, None)
+}
+
+/// Without templates, the statements are MariaDB's.
+pub(super) fn check_seeds(
+    cluster: &Cluster,
+    pair: &mut Pair,
+    templates: Option<&'static Templates>,
+) -> Result<()> {
+    let port = cluster.writer_port();
     let (mut failures, mut server, mut moves) = (Vec::new(), pair.compare()?, 0);
     for seed in seeds(rounds(4, 1000)) {
         let mut workload = Workload::new(seed, "f");
+        workload.templates = templates.unwrap_or(workload.templates);
         workload.create(port)?;
         for _ in 0..EPISODES {
             workload.episode(port)?;

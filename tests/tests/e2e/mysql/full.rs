@@ -42,7 +42,7 @@ fn checksums(port: u16, database: &str) -> Result<Vec<Option<String>>> {
     Ok(sums)
 }
 
-fn serve(cluster: &Cluster, volume: &str) -> Result<u16> {
+pub(super) fn serve(cluster: &Cluster, volume: &str) -> Result<u16> {
     let port = free_port_pair()?;
     let said = cluster.sixfold(&["dev", "serve", volume, "--port", &port.to_string()])?;
     ensure!(said.contains("mysql://"), "{said}");

@@ -32,10 +32,24 @@ pub fn has(program: &str) -> bool {
 
 /// A cluster whose server has little memory and a short log; `None` without MariaDB.
 pub fn up(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Option<Cluster>> {
-    let mut options = Options::with(&[&["--engine", "mysql"], &SMALL[..], arguments].concat());
+    let options = options(&[&SMALL[..], arguments].concat(), environment);
+    tests::installed::mariadb().then(|| Cluster::up(options)).transpose()
+}
+
+pub fn options(arguments: &[&str], environment: &[(&str, &str)]) -> Options {
+    let mut options = Options::with(&[&["--engine", "mysql"], arguments].concat());
     options.environment =
         environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-    tests::installed::mariadb().then(|| Cluster::up(options)).transpose()
+    options
+}
+
+/// A derived table with the numbers from 1 to `last` in its column `seq`, for either server.
+pub fn numbers(last: u64) -> String {
+    format!(
+        "(WITH RECURSIVE digit (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM digit WHERE n < 999) \
+         SELECT 1000 * high.n + low.n + 1 AS seq FROM digit high, digit low \
+         WHERE high.n <= {last} DIV 1000 AND 1000 * high.n + low.n < {last}) AS numbers"
+    )
 }
 
 /// Retries until there is a result.
@@ -155,9 +169,10 @@ impl Ledger {
         connect(port)?.query(&format!(
             "CREATE DATABASE bank; USE bank;
              CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT, KEY (balance));
-             INSERT INTO accounts SELECT seq, 0 FROM seq_0_to_{ACCOUNTS};
+             INSERT INTO accounts SELECT seq - 1, 0 FROM {};
              CREATE TABLE transfers (id BIGINT PRIMARY KEY, note TEXT);
-             CREATE TABLE current (id INT PRIMARY KEY, generation BIGINT) SELECT seq AS id, 0 AS generation FROM seq_1_to_100"
+             CREATE TABLE current (id INT PRIMARY KEY, generation BIGINT) SELECT seq AS id, 0 AS generation FROM {}",
+            numbers(ACCOUNTS + 1), numbers(100)
         ))?;
         let books = Arc::new(Books::default());
         let client = |work: fn(&Books, &mut Session) -> Result<()>| {
@@ -225,10 +240,18 @@ fn transfer(books: &Books, session: &mut Session) -> Result<()> {
 /// Builds the next generation of a table with several kinds of DDL, and exchanges the two in one statement.
 fn exchange(books: &Books, session: &mut Session) -> Result<()> {
     let generation = books.next.fetch_add(1, SeqCst);
+    let (replace, add_key) = if value(session, "SELECT VERSION()")?.contains("MariaDB") {
+        ("CREATE OR REPLACE TABLE next LIKE current", "ADD KEY IF NOT EXISTS")
+    } else {
+        (
+            "DROP TABLE IF EXISTS next; CREATE TABLE next (id INT PRIMARY KEY, generation BIGINT)",
+            "ADD KEY",
+        )
+    };
     session.query(&format!(
-        "USE bank; CREATE OR REPLACE TABLE next LIKE current; INSERT INTO next SELECT * FROM current;
-         TRUNCATE next; INSERT INTO next SELECT seq, {generation} FROM seq_1_to_100;
-         ALTER TABLE next ADD KEY IF NOT EXISTS (generation), FORCE; ALTER TABLE transfers FORCE;
+        "USE bank; {replace}; INSERT INTO next SELECT * FROM current;
+         TRUNCATE next; INSERT INTO next SELECT id, {generation} FROM current;
+         ALTER TABLE next {add_key} (generation), FORCE; ALTER TABLE transfers FORCE;
          RENAME TABLE current TO old, next TO current, old TO next"
     ))?;
     books.generation.store(generation, SeqCst);

@@ -1,4 +1,4 @@
-//! The MySQL edition: stock MariaDB on a volume.
+//! The MySQL edition: stock MariaDB on a volume. MySQL has its tests in `itself`.
 
 mod damaged_files;
 #[cfg(feature = "suites")]
@@ -11,6 +11,7 @@ mod handoff;
 pub(crate) mod harness;
 #[cfg(feature = "suites")]
 mod imports;
+mod itself;
 #[cfg(feature = "suites")]
 mod migration;
 #[cfg(feature = "suites")]

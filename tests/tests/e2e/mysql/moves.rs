@@ -11,17 +11,17 @@ use tests::cluster::PATIENCE;
 use super::harness::{Session, connect, eventually, login, ready, refusal, up, value};
 
 /// Longer than the 100 characters that `SHOW PROCESSLIST` shows without `FULL`.
-const SLEEP: &str = "SELECT SLEEP(600) AS `süß`, 'a statement that is long enough to be cut short in the process list, \
+pub(super) const SLEEP: &str = "SELECT SLEEP(600) AS `süß`, 'a statement that is long enough to be cut short in the process list, \
                      unless that is asked for in full'";
 
 /// A client that runs [`SLEEP`].
-struct Sleeper {
-    id: u64,
+pub(super) struct Sleeper {
+    pub id: u64,
     thread: JoinHandle<Session>,
 }
 
 impl Sleeper {
-    fn start(mut session: Session, observer: &mut Session) -> Result<Sleeper> {
+    pub fn start(mut session: Session, observer: &mut Session) -> Result<Sleeper> {
         let id = id_of(&mut session)?;
         let thread = std::thread::spawn(move || {
             session.query(SLEEP).ok(); // whether a kill is an error depends on the series
@@ -35,34 +35,34 @@ impl Sleeper {
         Ok(Sleeper { id, thread })
     }
 
-    fn wait_until_killed(self) -> Result<Session> {
+    pub fn wait_until_killed(self) -> Result<Session> {
         eventually(|| self.thread.is_finished().then_some(()).context("the statement goes on"))?;
         self.thread.join().ok().context("a panic")
     }
 }
 
-fn id_of(session: &mut Session) -> Result<u64> {
+pub(super) fn id_of(session: &mut Session) -> Result<u64> {
     Ok(value(session, "SELECT CONNECTION_ID()")?.parse()?)
 }
 
-fn column(session: &mut Session, id: u64, name: &str) -> Result<String> {
+pub(super) fn column(session: &mut Session, id: u64, name: &str) -> Result<String> {
     value(session, &format!("SELECT {name} FROM information_schema.processlist WHERE id = {id}"))
 }
 
 /// The sorted ids in a process list.
-fn listed(session: &mut Session, sql: &str) -> Result<Vec<u64>> {
+pub(super) fn listed(session: &mut Session, sql: &str) -> Result<Vec<u64>> {
     let rows = session.query(sql)?.rows;
     let mut ids = Vec::from_iter(rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()));
     ids.sort_unstable();
     Ok(ids)
 }
 
-fn server_of(session: &mut Session) -> Result<String> {
+pub(super) fn server_of(session: &mut Session) -> Result<String> {
     value(session, "SELECT @@server_id")
 }
 
 /// Waits until new clients get another server than this session has.
-fn wait_for_move(old: &mut Session, replica: u16) -> Result<()> {
+pub(super) fn wait_for_move(old: &mut Session, replica: u16) -> Result<()> {
     let server = server_of(old)?;
     eventually(|| (server_of(&mut connect(replica)?)? != server).then_some(()).context("no move"))
 }
@@ -204,13 +204,16 @@ fn kill_and_the_process_list_reach_all_servers_of_a_replica() -> Result<()> {
     check_peers(&[])
 }
 
-/// A report's transaction makes replay wait, and a reader then waits behind replay: for a table's definition, or for a row.
 pub(super) fn check_blocking_replay(series: &str) -> Result<()> {
     let options =
         ["--replicas=1", "--set=innodb_lock_wait_timeout=3600", "--engine-version", series];
-    let Some(cluster) = up(&options, &[])? else { return Ok(()) };
+    up(&options, &[])?.map_or(Ok(()), |cluster| block_replay(&cluster))
+}
+
+/// A report's transaction makes replay wait, and a reader then waits behind replay: for a table's definition, or for a row.
+pub(super) fn block_replay(cluster: &tests::Cluster) -> Result<()> {
     let (replica, mut root) =
-        (ready(&cluster, "replica-1", "replica")?, connect(cluster.writer_port())?);
+        (ready(cluster, "replica-1", "replica")?, connect(cluster.writer_port())?);
     root.query(
         "CREATE DATABASE app; CREATE TABLE app.t (id INT PRIMARY KEY, n INT); INSERT INTO app.t VALUES (1, 0), (2, 0)",
     )?;

@@ -19,6 +19,14 @@ pub fn server(series: &str) -> Option<PathBuf> {
     has(&path).then(|| path.into())
 }
 
+/// A program of MySQL's installation of a series.
+#[cfg(feature = "suites")]
+pub fn mysql_program(series: &str, name: &str) -> Result<PathBuf> {
+    let server =
+        PathBuf::from(std::env::var(format!("SIXFOLD_MYSQLD_{}", series.replace('.', "_")))?);
+    Ok(if name == "mysqld" { server } else { server.with_file_name("../bin").join(name) })
+}
+
 pub fn output(command: &mut Command) -> Result<Vec<u8>> {
     let output = command.output().with_context(|| format!("run {command:?}"))?;
     let [out, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));

@@ -67,6 +67,32 @@ const DDL: &[&str] = &[
     "{OPTIMIZE|ANALYZE} TABLE ?",
 ];
 
+/// What a server is given. The first five make up a table's definition.
+pub struct Templates {
+    pub keys: &'static str,
+    pub columns: &'static str,
+    pub extras: &'static str,
+    pub references: &'static str,
+    pub options: &'static str,
+    /// Runs before the tables are created.
+    pub prologue: &'static str,
+    pub settings: &'static [&'static str],
+    pub dml: &'static [&'static str],
+    pub ddl: &'static [&'static str],
+}
+
+const MARIADB: Templates = Templates {
+    keys: KEYS,
+    columns: COLUMNS,
+    extras: EXTRAS,
+    references: REFERENCES,
+    options: OPTIONS,
+    prologue: "CREATE SEQUENCE numbers CACHE 2",
+    settings: SETTINGS,
+    dml: DML,
+    ddl: DDL,
+};
+
 /// The seeds of a test: so many from 1 on, or `SIXFOLD_TEST_SEEDS` from `SIXFOLD_TEST_SEED` on.
 pub fn seeds(count: u64) -> Range<u64> {
     let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
@@ -78,6 +104,7 @@ pub fn seeds(count: u64) -> Range<u64> {
 pub struct Workload {
     random: Moments,
     database: String,
+    pub templates: &'static Templates,
     /// Setting it back gives versioned tables a history that an import refuses.
     pub sets_clock: bool,
     pub script: String,
@@ -89,6 +116,7 @@ impl Workload {
         Workload {
             random: Moments::from_seed(seed),
             database: database.to_owned(),
+            templates: &MARIADB,
             sets_clock: true,
             script,
         }
@@ -138,10 +166,11 @@ impl Workload {
             "DROP DATABASE IF EXISTS {database}; CREATE DATABASE {database}; USE {database}"
         );
         session.query(&create).context(create)?;
-        self.run(session, "CREATE SEQUENCE numbers CACHE 2")?;
+        let Templates { keys, columns, extras, references, options, prologue, .. } = self.templates;
+        self.run(session, prologue)?;
         for table in 0..TABLES {
             let definition =
-                format!("CREATE TABLE t{table} ({KEYS}, {COLUMNS}{EXTRAS}{REFERENCES}) {OPTIONS}");
+                format!("CREATE TABLE t{table} ({keys}, {columns}{extras}{references}) {options}");
             while !self.run(session, &definition)? {}
         }
         let put = "BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO 0; INSERT INTO ? (id) VALUES (n); REPLACE INTO ? (id) VALUES (n); END";
@@ -153,10 +182,10 @@ impl Workload {
         let (session, database) = (&mut login(port, "root", "")?, self.database.clone());
         self.run(session, &format!("/* new session */ USE {database}"))?;
         for _ in 0..self.random.below(4) {
-            self.run_one_of(session, SETTINGS)?;
+            self.run_one_of(session, self.templates.settings)?;
         }
         if self.random.below(4) == 0 {
-            self.run_one_of(session, DDL)?;
+            self.run_one_of(session, self.templates.ddl)?;
         }
         let (begin, end) = match self.random.below(8) {
             0 => ("XA START 'x'", "XA END 'x'; XA PREPARE 'x'; XA {COMMIT|COMMIT|ROLLBACK} 'x'"),
@@ -165,7 +194,7 @@ impl Workload {
         };
         self.run(session, begin)?;
         for _ in 0..=self.random.below(8) {
-            self.run_one_of(session, DML)?;
+            self.run_one_of(session, self.templates.dml)?;
         }
         self.run(session, end).map(drop)
     }
@@ -175,7 +204,7 @@ impl Workload {
 pub fn read_all(session: &mut Session, databases: &str) -> Result<BTreeMap<String, Vec<String>>> {
     // In a join, the server would open the tables of all databases.
     let versioned = session.query(&format!(
-        "SET time_zone = '+00:00'; SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
+        "SET time_zone = '+00:00', group_concat_max_len = 1000000; SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
          WHERE table_schema {databases} AND table_type = 'SYSTEM VERSIONED'"
     ))?;
     let versioned: Vec<_> = versioned.rows.into_iter().flatten().flatten().collect();

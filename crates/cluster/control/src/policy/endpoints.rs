@@ -28,9 +28,7 @@ pub(crate) fn endpoints<'a>(
         if volume.writer.as_ref() == Some(&beat.name) {
             found.writer = Some(server(beat, writes(beat, volume.epoch, declared), None));
         } else if beat.role == InstanceRole::Replica {
-            // A standby is ready to be promoted, but has no server to read from.
-            let is_standby = beat.pid.is_none() && beat.lag_ms.is_none();
-            let well = beat.state() == InstanceState::Ready && ago < STALE_AFTER && !is_standby;
+            let well = beat.state() == InstanceState::Ready && ago < STALE_AFTER;
             // Routers end the sessions of such a replica (rule C302).
             let is_lost = ago >= STALE_AFTER || beat.state() == InstanceState::Hung;
             let left_behind = (is_lost && is_written).then_some(ServerAt::LEFT_BEHIND_MS);

@@ -1,9 +1,22 @@
-//! What the library does inside MySQL: it adds two built-in `plugins`, locks `variables`, refuses some `statements`, and
-//! runs the daemon's sessions in `service`. It changes the server's data, never its code (`mysql` M16).
+//! What the library does inside MySQL. It changes the server's data, never its code (`mysql` M16).
+//!
+//! It adds built-in `plugins` and locks `variables`. Through one of those plugins, `events` follows each command and
+//! statement of a `session`, and calls the others: `refusals` on every server, `notes` on a writer, and `reader` and `peers`
+//! on a replica. `errors` sees what the server reports. `aurora` has what Aurora's clients look for, and adds its `rows`
+//! to a table. `service` runs the daemon's own sessions, which can take a `snapshot` at a known place of the binary log.
 
+mod aurora;
+mod errors;
+pub mod events;
+mod notes;
+mod peers;
 mod plugins;
+mod reader;
+pub mod refusals;
+mod rows;
 mod service;
-pub mod statements;
+mod session;
+mod snapshot;
 mod variables;
 
 pub use plugins::declare;
@@ -12,8 +25,18 @@ use crate::shim::Shim;
 
 pub fn install(shim: &'static Shim) {
     variables::lock(&String::from_utf8_lossy(&shim.setup.locked));
+    session::check_kinds(
+        refusals::kinds().chain(reader::kinds()).chain(notes::kinds()).chain(events::kinds()),
+    );
     crate::inspection::start(shim);
-    // The daemon counts recovery as a statement.
-    shim.stream.sender().note(mysql_seam::Note::End(0));
+    if shim.setup.is_replica {
+        plugins::show_read_only();
+        peers::install(shim);
+        crate::drain::start(shim, |_| {});
+        crate::support::spawn(|| shim.cache.take_over());
+    } else {
+        // The daemon counts recovery as a statement.
+        shim.stream.sender().note(mysql_seam::Note::End(0));
+    }
     service::start(shim);
 }

@@ -2,17 +2,20 @@
 //! so they need no account and are not held to `max_connections` (`mysql` M14).
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::ptr::{null, null_mut};
 use std::sync::atomic::Ordering::SeqCst;
 
+use mysql_seam::SNAPSHOT_AT_END_OF_LOG;
+use mysql_seam::peers::Caller;
 use mywire::packet::ServerError;
 use mywire::server::{Column, Reply};
 
-use super::{plugins, statements};
+use super::{errors, peers, plugins, snapshot};
 use crate::admin_socket::{self, Sql};
 use crate::server::symbols::{functions, required};
-use crate::shim::Shim;
+use crate::shim::{self, Shim};
 use crate::support::spawn;
 
 type Handle = *mut c_void;
@@ -71,10 +74,11 @@ functions! {
     fn end_thread() = c"_Z25srv_session_deinit_threadv";
     fn open(on_error: Handle, context: Handle, ignores_limit: bool) -> Handle = c"_Z25srv_session_open_internalPFvPvjPKcES_b";
     fn close(session: Handle) -> c_int = c"_Z17srv_session_closeP11Srv_session";
-    fn thread_of(session: Handle) -> Handle = c"_Z24srv_session_info_get_thdP11Srv_session";
-    fn privileges_of(thread: Handle, privileges: &mut Handle) -> bool = c"_Z24thd_get_security_contextP3THDPP16Security_context";
+    fn thread_of(session: Handle) -> super::session::Session = c"_Z24srv_session_info_get_thdP11Srv_session";
+    fn privileges_of(thread: super::session::Session, privileges: &mut Handle) -> bool = c"_Z24thd_get_security_contextP3THDPP16Security_context";
     fn grant_everything(privileges: Handle, user: *const c_char, host: *const c_char) = c"_ZN16Security_context11skip_grantsEPKcS1_";
-    fn audit(thread: Handle) = c"_Z27mysql_audit_enable_auditingP3THD";
+    fn assign_user(privileges: Handle, name: *const c_char, length: usize) = c"_ZN16Security_context11assign_userEPKcm";
+    fn audit(thread: super::session::Session) = c"_Z27mysql_audit_enable_auditingP3THD";
     fn run_command(
         session: Handle, command: c_int, query: &Query, charset: Handle, callbacks: &Callbacks, form: c_int, outcome: &mut Outcome
     ) -> c_int = c"_Z27command_service_run_commandP11Srv_session19enum_server_commandPK8COM_DATAPK12CHARSET_INFOPK22st_command_service_cbs17cs_text_or_binaryPv";
@@ -171,6 +175,63 @@ impl Sql for Session {
     }
 
     fn run(&mut self, text: &[u8]) -> Vec<Reply> {
+        if text == SNAPSHOT_AT_END_OF_LOG.as_bytes() {
+            vec![self.take_snapshot()]
+        } else {
+            self.query(text)
+        }
+    }
+
+    fn last_command(&mut self, command: &[u8]) -> Option<io::Result<Reply>> {
+        let is_replica = shim::get()?.setup.is_replica;
+        let request = command.strip_prefix(&[Caller::COMMAND]).filter(|_| is_replica)?;
+        let reply = Caller::decode(request)
+            .and_then(|(caller, statement)| self.query_as(caller, statement));
+        Some(reply.ok_or(io::ErrorKind::InvalidData.into()))
+    }
+}
+
+impl Session {
+    fn thread(&self) -> super::session::Session {
+        // SAFETY: the session is this thread's.
+        unsafe { thread_of(self.0) }
+    }
+
+    /// Runs a statement for a client of another server of this replica. A process list does not have this session.
+    fn query_as(&mut self, caller: Caller<'_>, statement: &[u8]) -> Option<Reply> {
+        let Reply::Rows(_, own) = self.query(b"SELECT CONNECTION_ID()").pop()? else { return None };
+        let mut reply = peers::act_as(self.thread(), caller, || self.query(statement).pop())??;
+        if let Reply::Rows(_, rows) = &mut reply {
+            rows.retain(|row| row.first() != own[0].first());
+        }
+        Some(reply)
+    }
+
+    /// The reply has the form of MariaDB's status variables for a snapshot.
+    fn take_snapshot(&mut self) -> Reply {
+        let taken = shim::get().filter(|_| !self.thread().is_in_transaction()).and_then(|shim| {
+            snapshot::at_end_of_log(shim, self.thread(), || {
+                self.query(b"START TRANSACTION WITH CONSISTENT SNAPSHOT").pop()
+            })
+        });
+        match taken {
+            Some((Some(Reply::Done(_)), (number, length))) => {
+                let row =
+                    |name: &str, value: String| vec![Some(name.into()), Some(value.into_bytes())];
+                let rows = vec![
+                    row("file", format!("binlog.{number:06}")),
+                    row("position", length.to_string()),
+                ];
+                Reply::Rows(vec![Column::new(b"name"), Column::new(b"value")], rows)
+            }
+            _ => {
+                let message = "No snapshot could be taken at the end of the binary log".to_owned();
+                Reply::Error(ServerError { code: 1205, message })
+            }
+        }
+    }
+
+    fn query(&mut self, text: &[u8]) -> Vec<Reply> {
         let callbacks = Callbacks {
             begin_columns: Outcome::begin_columns,
             column: Outcome::column,
@@ -218,7 +279,7 @@ pub fn start(shim: &'static Shim) {
         while unsafe { is_available() } == 0 {
             ipc::sys::sleep(2);
         }
-        statements::explain_errors();
+        errors::install();
         admin_socket::accept_all(shim, run)
     });
 }
@@ -234,6 +295,8 @@ fn run(shim: &Shim, socket: UnixStream) {
         if !session.0.is_null() {
             if !privileges_of(thread_of(session.0), &mut privileges) {
                 grant_everything(privileges, c"sixfold".as_ptr(), c"localhost".as_ptr());
+                // The process list shows this name, and another for a client that has not logged in.
+                assign_user(privileges, c"sixfold".as_ptr(), c"sixfold".count_bytes());
                 audit(thread_of(session.0));
                 session.run(SETTINGS);
                 let release = std::env::var(mysql_seam::RELEASE).unwrap_or_default();

@@ -31,15 +31,16 @@ functions! {
         c"_Z28find_dynamic_system_variableRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE";
 }
 
-fn find(name: &str) -> *mut c_int {
+fn look_for(name: &str) -> Option<*mut c_int> {
     let terminated = [name.as_bytes(), &[0]].concat();
     let text = Name(terminated.as_ptr(), name.len(), [name.len(), 0]);
     // SAFETY: the name is only read, and no plugin can be being installed before the first session.
     let found = unsafe { [find_own(&text), find_in_plugins(&text)] };
-    found
-        .into_iter()
-        .find(|variable| !variable.is_null())
-        .unwrap_or_else(|| fatal(&format!("the server has no variable {name}")))
+    found.into_iter().find(|variable| !variable.is_null())
+}
+
+fn find(name: &str) -> *mut c_int {
+    look_for(name).unwrap_or_else(|| fatal(&format!("the server has no variable {name}")))
 }
 
 /// The names are separated by commas. Releases differ in where a variable has its flags, so known ones show the place.
@@ -53,6 +54,10 @@ pub fn lock(names: &str) {
         let [at] = (0..SEARCHED).filter(fits).collect::<Vec<_>>()[..] else {
             fatal("this build of MySQL has an unknown layout of system variables");
         };
-        names.split(',').for_each(|name| *find(name).add(at) |= READ_ONLY);
+        for name in names.split(',') {
+            // The older name of a variable has flags of its own.
+            let spellings = [Some(find(name)), look_for(&name.replace("replica", "slave"))];
+            spellings.into_iter().flatten().for_each(|variable| *variable.add(at) |= READ_ONLY);
+        }
     }
 }

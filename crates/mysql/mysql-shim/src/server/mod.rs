@@ -3,6 +3,7 @@
 
 pub mod accounts;
 pub mod commands;
+pub mod methods;
 pub mod plugins;
 pub mod rows;
 pub mod symbols;

@@ -112,19 +112,39 @@ pub unsafe fn append_built_in<T: Copy>(plugins: &[T], is_end: fn(&T) -> bool) {
     }
 }
 
+/// All built-in plugins.
+///
+/// # Safety
+/// As for [`append_built_in`].
+pub unsafe fn built_in<T: Copy>(is_end: fn(&T) -> bool) -> impl Iterator<Item = T> {
+    // SAFETY: the arrays end as the plugin interface says.
+    [c"mysql_mandatory_plugins", c"mysql_optional_plugins"]
+        .into_iter()
+        .flat_map(|list| unsafe { until::<*const T>(required(list), |array| array.is_null()) })
+        .flat_map(move |array| unsafe { until(array, is_end) })
+}
+
 /// Makes a plugin's boolean variable read as ON, without changing what the plugin itself uses.
-pub fn show_as_on(plugin: &CStr, variable: &CStr) {
-    // SAFETY: the arrays end as the plugin interface says, and no session runs yet.
+///
+/// # Safety
+/// The lists are those of plugins' variables, and no session runs yet.
+pub unsafe fn show_on(lists: impl Iterator<Item = *const *mut PluginVariable>, variable: &CStr) {
+    // SAFETY: the caller's promise.
     unsafe {
-        let lists = [c"mysql_mandatory_plugins", c"mysql_optional_plugins"];
-        let found = (lists.into_iter())
-            .flat_map(|list| until::<*const Plugin>(required(list), |array| array.is_null()))
-            .flat_map(|array| until(array, |plugin| plugin.descriptor.is_null()))
-            .filter(|declared| CStr::from_ptr(declared.name) == plugin)
-            .flat_map(|declared| until(declared.variables, |variable| variable.is_null()))
+        let found = lists
+            .flat_map(|list| until(list, |variable| variable.is_null()))
             .find(|declared| CStr::from_ptr((**declared).name) == variable);
-        let found =
-            found.unwrap_or_else(|| fatal(&format!("{plugin:?} is not built into this MariaDB")));
+        let found = found.unwrap_or_else(|| fatal(&format!("this server has no {variable:?}")));
         (*found).value = Box::into_raw(Box::new(1u8)).cast();
+    }
+}
+
+/// The same in MariaDB.
+pub fn show_as_on(plugin: &CStr, variable: &CStr) {
+    // SAFETY: this is MariaDB's layout, and no session runs yet.
+    unsafe {
+        let all = built_in::<Plugin>(|plugin| plugin.descriptor.is_null());
+        let named = all.filter(|declared| CStr::from_ptr(declared.name) == plugin);
+        show_on(named.map(|declared| declared.variables), variable);
     }
 }

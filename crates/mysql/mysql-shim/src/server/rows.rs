@@ -4,9 +4,9 @@ use std::ffi::{CStr, c_int, c_uint, c_void};
 use std::ptr::{NonNull, null, null_mut};
 use std::sync::LazyLock;
 
+use super::methods::{Method, Value, methods_of};
 use super::symbols::{Session, functions, required};
 use super::tables::read;
-use crate::support::fatal;
 
 /// The start of a column in an open table.
 #[repr(C)]
@@ -30,43 +30,8 @@ functions! {
     fn charset_of_results(protocol: usize) -> *const c_void = c"_ZNK8Protocol21character_set_resultsEv";
 }
 
-/// In a class's table of virtual methods, the words before the first method.
-const HEAD_WORDS: usize = 2;
 const TEXT_PROTOCOL: &CStr = c"_ZTV13Protocol_text";
 const BINARY_PROTOCOL: &CStr = c"_ZTV15Protocol_binary";
-
-/// The address that the objects of a class begin with.
-fn methods_of(class: &CStr) -> usize {
-    // SAFETY: only the address is used.
-    unsafe { required::<usize>(class) + HEAD_WORDS * size_of::<usize>() }
-}
-
-/// The place of a virtual method, which is the same in all related classes.
-#[derive(Clone, Copy)]
-struct Method(usize);
-
-impl Method {
-    fn find(class: &CStr, function: &CStr) -> Method {
-        const METHODS_MAX: usize = 256;
-        // SAFETY: only the function's address is used, and more of the server's constants follow the table.
-        let place = unsafe {
-            let (methods, function) = (methods_of(class), required::<usize>(function));
-            (0..METHODS_MAX).find(|place| read(methods, *place) == function)
-        };
-        Method(
-            place.unwrap_or_else(|| {
-                fatal(&format!("this build of MariaDB does not use {function:?}"))
-            }),
-        )
-    }
-
-    /// # Safety
-    /// The object is of a related class, and `T` is the method's type.
-    unsafe fn of<T: Copy>(self, object: usize) -> T {
-        // SAFETY: the caller's promise.
-        unsafe { std::mem::transmute_copy(&read(read(object, 0), self.0)) }
-    }
-}
 
 struct Known {
     store_in_field: Method,
@@ -150,16 +115,6 @@ pub unsafe fn store(field: NonNull<Field>, value: Option<&[u8]>) {
             KNOWN.store_in_field.of::<Store>(field)(field, text.as_ptr(), text.len(), utf8());
         }
     }
-}
-
-/// A value in a result set. A prepared statement's client reads it by the type of its column.
-pub enum Value<'a> {
-    Null,
-    Int(i64),
-    BigInt(i64),
-    /// With its decimals.
-    Double(f64, c_uint),
-    Text(&'a [u8]),
 }
 
 /// What encodes a session's results, as text or for a prepared statement.

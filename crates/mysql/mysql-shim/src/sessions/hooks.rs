@@ -9,11 +9,11 @@ use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::phase::{self, Phase};
-use super::{
-    doubts, drain, engines, generated, notes, peers, read_only, refusals, row_images, service,
-};
+use super::{doubts, engines, generated, notes, peers, read_only, refusals, row_images, service};
+use crate::drain;
 use crate::server::commands;
 use crate::server::symbols::{Session, is_series_10, required};
+use crate::server::variables::is_in_transaction;
 use crate::shim::{self, Shim};
 use crate::support::fatal;
 
@@ -221,8 +221,31 @@ fn enter(stage: Option<Stage>) {
         peers::end_statement(session);
     }
     match stage {
-        Stage::StatementEnd => drain::end_statement(session),
-        Stage::CommandEnd => drain::end_command(shim, session),
+        _ if !shim.setup.is_replica => {}
+        Stage::StatementEnd => {
+            drain::note_statement(
+                commands::BEGIN.contains(&session.command()),
+                session.statement(),
+            );
+        }
+        Stage::CommandEnd => drain::end_command(shim, state(session)),
         _ => {}
+    }
+}
+
+fn state(session: Session) -> drain::State {
+    drain::State {
+        is_in_transaction: is_in_transaction(session),
+        repeats_reads: session.repeats_reads(),
+        has_locked_tables: session.has_locked_tables(),
+    }
+}
+
+/// A ping enters no stage, so it is noticed by its reply.
+pub fn before_reply(shim: &Shim) {
+    if shim.board.closes_unused.load(Relaxed)
+        && let Some(session) = Session::current().filter(|session| session.is_answering_ping())
+    {
+        drain::on_ping(shim, state(session));
     }
 }

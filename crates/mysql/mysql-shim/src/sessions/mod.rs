@@ -1,9 +1,8 @@
 //! What the library does inside sessions. `hooks` keeps the `phase` and calls the others: `refusals`, `engines` and `generated` on every server;
-//! `row_images`, `doubts` and `notes` on a writer; `read_only`, `positions`, `peers` and `drain` on a replica. `service` runs the
+//! `row_images`, `doubts` and `notes` on a writer; `read_only`, `positions` and `peers` on a replica. `service` runs the
 //! daemon's own sessions.
 
 mod doubts;
-pub mod drain;
 mod engines;
 pub mod generated;
 mod hooks;
@@ -15,6 +14,8 @@ mod read_only;
 pub mod refusals;
 mod row_images;
 mod service;
+
+pub use hooks::before_reply;
 
 use crate::server::variables;
 use crate::shim::Shim;
@@ -29,7 +30,10 @@ pub fn install(shim: &'static Shim) {
         read_only::install();
         positions::hide_binlog();
         peers::install(shim);
-        drain::start(shim);
+        crate::drain::start(shim, |shim| {
+            positions::guard_status(shim);
+            peers::count_ids(shim);
+        });
         crate::support::spawn(|| shim.cache.take_over());
     } else {
         // The daemon counts recovery as a statement.

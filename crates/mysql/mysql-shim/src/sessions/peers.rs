@@ -2,21 +2,20 @@
 //! passes on a `KILL` whose target may be on another server, and adds the others' clients to its process list.
 
 use std::ffi::{CStr, c_int, c_void};
-use std::os::unix::net::UnixStream;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{LazyLock, OnceLock};
-use std::time::Duration;
 
-use mysql_seam::ADMIN_SOCKET;
-use mysql_seam::peers::{BLOCK_IDS, BLOCK_QUERY_IDS, block};
+use mysql_seam::peers::{BLOCK_IDS, BLOCK_QUERY_IDS};
 use mywire::kill::{Kill, id_in};
 use mywire::packet::ServerError;
 use mywire::server::Reply;
 use mywire::sql::tokens;
 
 use super::service;
-use crate::server::rows::{self, Protocol, Value};
+use crate::peers::{self, UNKNOWN_CONNECTION, own_block, parse};
+use crate::server::methods::Value;
+use crate::server::rows::{self, Protocol};
 use crate::server::symbols::{Session, required};
 use crate::server::variables::KNOWN;
 use crate::server::{accounts, commands};
@@ -24,12 +23,7 @@ use crate::shim::{self, Shim};
 use crate::support::fatal;
 
 type Fill = unsafe extern "C" fn(Session, *mut c_void, *mut c_void) -> c_int;
-type Row = Vec<Option<Vec<u8>>>;
 
-/// A server that takes longer counts as having no sessions.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-const UNKNOWN_CONNECTION: u32 = 1094;
-const NOT_THE_OWNER: u16 = 1095;
 const UNKNOWN_QUERY: u32 = 1957;
 /// In `old_mode`: `SHOW PROCESSLIST` lacks its last column.
 const NO_PROGRESS_INFO: u64 = 1 << 1;
@@ -58,10 +52,6 @@ pub(super) fn install(shim: &Shim) {
     }
 }
 
-fn own_block(shim: &Shim) -> u64 {
-    block(shim.board.number.load(Relaxed)) as u64
-}
-
 fn counter(name: &CStr) -> &'static AtomicU64 {
     // SAFETY: both counters have 64 bits, and live as long as the process.
     unsafe { AtomicU64::from_ptr(required(name)) }
@@ -76,23 +66,9 @@ pub(super) fn count_ids(shim: &Shim) {
 /// The replies of the other servers to a statement that each runs as the session's user. The daemon's sessions, which
 /// also run these statements, see only their own server.
 fn ask(session: Session, statement: &[u8]) -> impl Iterator<Item = Reply> {
-    let shim = shim::get().filter(|shim| shim.setup.is_replica && !service::is_this_thread());
-    let command = shim.and_then(|_| Some(accounts::caller(&session)?.encode(statement)));
-    shim.into_iter().flat_map(|shim| shim.board.peers()).filter_map(move |number| {
-        let command = command.as_ref()?;
-        let socket = UnixStream::connect(format!("../run/{ADMIN_SOCKET}.{number}")).ok()?;
-        socket.set_read_timeout(Some(ANSWER_WITHIN)).ok()?;
-        mywire::Client::login(socket, "sixfold", "").ok()?.request(command).ok()
-    })
-}
-
-/// The other servers' rows of a process list. Their replication threads are left out, so that the list has one set of them.
-fn clients(session: Session, statement: &[u8]) -> impl Iterator<Item = Row> {
-    let rows = |reply| if let Reply::Rows(_, rows) = reply { rows } else { Vec::new() };
-    ask(session, statement).flat_map(rows).filter(|row| {
-        let text = |column: usize| row.get(column).and_then(Option::as_deref).unwrap_or_default();
-        text(1) != b"system user" || !text(2).is_empty()
-    })
+    let is_client =
+        shim::get().is_some_and(|shim| shim.setup.is_replica) && !service::is_this_thread();
+    peers::ask(is_client.then(|| accounts::caller(&session)).flatten(), statement)
 }
 
 /// The server is about to report an error. If that says that a `KILL` has an unknown target, and another server has the
@@ -112,11 +88,7 @@ pub(super) fn kill_elsewhere(
     };
     let id = id_in(message)?;
     let statement = if code == UNKNOWN_QUERY { kill.of_query(id) } else { kill.of_connection(id) };
-    ask(session, statement.as_bytes()).find_map(|reply| match reply {
-        Reply::Done(_) => Some(Ok(())),
-        Reply::Error(error) if error.code == NOT_THE_OWNER => Some(Err(error)),
-        _ => None,
-    })
+    peers::outcome_of_kill(ask(session, statement.as_bytes()))
 }
 
 /// A statement has run, and the server has not yet sent the end of its reply.
@@ -138,7 +110,7 @@ fn extend_list(session: Session) {
     let statement = if is_full { "SHOW FULL PROCESSLIST" } else { "SHOW PROCESSLIST" };
     // SAFETY: the value has 64 bits, and belongs to this thread's session.
     let has_progress = unsafe { *KNOWN.old_mode.stored::<u64>(session) } & NO_PROGRESS_INFO == 0;
-    for row in clients(session, statement.as_bytes()) {
+    for row in peers::clients(ask(session, statement.as_bytes())) {
         let bytes = |column: usize| row.get(column).and_then(Option::as_deref);
         let text = |column| bytes(column).map_or(Value::Null, Value::Text);
         let values = [
@@ -157,10 +129,6 @@ fn extend_list(session: Session) {
     }
 }
 
-fn parse<T: std::str::FromStr>(digits: Option<&[u8]>) -> Option<T> {
-    str::from_utf8(digits?).ok()?.parse().ok()
-}
-
 unsafe extern "C" fn fill(session: Session, table: *mut c_void, condition: *mut c_void) -> c_int {
     // SAFETY: the server's arguments are passed on, and it has opened the table for this.
     unsafe {
@@ -169,7 +137,7 @@ unsafe extern "C" fn fill(session: Session, table: *mut c_void, condition: *mut 
             return outcome;
         }
         let fields = rows::fields(table);
-        for row in clients(session, b"SELECT * FROM information_schema.processlist") {
+        for row in peers::clients(ask(session, b"SELECT * FROM information_schema.processlist")) {
             for (index, field) in fields.iter().enumerate() {
                 rows::store(*field, row.get(index).and_then(Option::as_deref));
             }

@@ -1,8 +1,12 @@
 //! MariaDB 10.11 and 11.8.
 
+use std::time::Duration;
+
 use innodb::Flavor;
 use mywire::quote;
+use mywire::server::Connection;
 
+use super::reader::{Answer, Reader, Source, Status};
 use super::table::Change::{self, AtRunTime, AtStart};
 use super::table::{
     BINLOG, CACHE, DURABLE, Dialect, Distribution, ENCRYPTION, ENGINE, FILE_CALLS, FORMAT, Options,
@@ -86,12 +90,70 @@ pub const DIALECT: Dialect = Dialect {
             }
         },
     },
-    has_readers: true,
+    reader: READER,
     has_upgrade_program: true,
     starts_in_data: false,
+    stops_within: Duration::from_secs(5),
+    has_undo_in_system: true,
     reads_oldest_binlog: false,
     identity_files: &[],
     pages_read_at_start: |space| if space == 0 { 768 } else { 4 },
+};
+
+const READER: Reader = Reader {
+    defaults: &[("slave_parallel_threads", "4"), ("max_relay_log_size", "16M")],
+    locked: &[
+        ("read_only", "1"),
+        ("event_scheduler", "OFF"),
+        ("gtid_strict_mode", "0"),
+        ("init_slave", ""),
+        ("secure_timestamp", "NO"),
+        ("slave_ddl_exec_mode", "STRICT"),
+        ("slave_exec_mode", "STRICT"),
+        ("slave_max_allowed_packet", "1G"),
+        ("slave_max_statement_time", "0"),
+        ("slave_net_timeout", "2000000"),
+        ("slave_run_triggers_for_rbr", "NO"),
+        ("slave_type_conversions", ""),
+        ("read_binlog_speed_limit", "0"),
+        ("rpl_semi_sync_slave_enabled", "0"),
+    ],
+    fixed: &[("replicate_same_server_id", "1"), ("skip_slave_start", "1")],
+    also_locked: &[],
+    accept: Connection::accept,
+    source_version: "10.11.0-MariaDB",
+    answers: &[
+        ("SELECT UNIX_TIMESTAMP()", Answer::Time),
+        ("SHOW VARIABLES LIKE 'SERVER_ID'", Answer::Row(&["server_id", "1"])),
+        ("SELECT @master_binlog_checksum", Answer::Row(&["NONE"])),
+    ],
+    start: |Source { port, password, file, offset, position }| {
+        format!(
+            "SET GLOBAL gtid_slave_pos = '{position}'; \
+             CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'sixfold', \
+             master_password = '{password}', master_ssl = 0, master_ssl_verify_server_cert = 0, master_use_gtid = no, \
+             master_log_file = '{file}', master_log_pos = {offset}, master_connect_retry = 1; START SLAVE"
+        )
+    },
+    status: Status {
+        query: "SHOW SLAVE STATUS",
+        applied_file: "Relay_Master_Log_File",
+        applied_offset: "Exec_Master_Log_Pos",
+        is_reading: "Slave_IO_Running",
+        is_applying: "Slave_SQL_Running",
+    },
+    stop_reading: "STOP SLAVE IO_THREAD",
+    last_registered: Some("SELECT MAX(transaction_id) FROM mysql.transaction_registry"),
+    waiters: "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting in MASTER_GTID_WAIT%' \
+        OR state = 'Waiting for the slave SQL thread to advance position'",
+    appliers: "SELECT id FROM information_schema.processlist \
+        WHERE user = 'system user' AND command IN ('Slave_SQL', 'Slave_worker')",
+    changed_settings: "SELECT CONCAT(variable_name, ' = ', IF(numeric_max_value IS NULL, QUOTE(global_value), global_value)) \
+        FROM information_schema.system_variables WHERE global_value_origin = 'SQL' AND variable_name NOT LIKE 'GTID%'",
+    chunk_limits: "SET max_statement_time = 2, lock_wait_timeout = 1",
+    snapshot_with_place: "START TRANSACTION WITH CONSISTENT SNAPSHOT; SHOW STATUS LIKE 'binlog_snapshot_%'",
+    own_tables: "_stats$|_log$|^gtid_slave_pos|^event$",
+    has_table_checksums: true,
 };
 
 fn first_administrator(user: &str, host: &str, password_hash: &str) -> String {

@@ -3,10 +3,12 @@
 
 mod mariadb;
 mod mysql;
+mod reader;
 mod table;
 
 use innodb::Flavor;
 pub use mariadb::define_account;
+pub use reader::{Answer, Reader, Source};
 pub use table::{Change, Dialect, Options};
 
 pub const MARIADB: &Dialect = &mariadb::DIALECT;

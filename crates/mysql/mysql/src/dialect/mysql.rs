@@ -1,8 +1,12 @@
 //! MySQL 8.4 and 9.7.
 
+use std::time::Duration;
+
 use innodb::Flavor;
 use mywire::quote;
+use mywire::server::Connection;
 
+use super::reader::{Answer, Reader, Source, Status};
 use super::table::Change::{self, AtRunTime, AtStart};
 use super::table::{
     BINLOG, CACHE, DURABLE, Dialect, Distribution, ENCRYPTION, ENGINE, FILE_CALLS, FORMAT, Options,
@@ -108,9 +112,12 @@ pub const DIALECT: Dialect = Dialect {
         }
         },
     },
-    has_readers: false,
+    reader: READER,
     has_upgrade_program: false,
     starts_in_data: true,
+    // It ends its statements at once, and then sleeps for two seconds if it has any session.
+    stops_within: Duration::from_millis(500),
+    has_undo_in_system: false,
     reads_oldest_binlog: true,
     identity_files: &[b"auto.cnf"],
     pages_read_at_start: |space| match space {
@@ -120,6 +127,69 @@ pub const DIALECT: Dialect = Dialect {
         _ if Flavor::Mysql.is_own_space(space) => 400,
         _ => 4,
     },
+};
+
+const READER: Reader = Reader {
+    defaults: &[("replica_parallel_workers", "4"), ("max_relay_log_size", "16M")],
+    locked: &[
+        ("read_only", "1"),
+        ("super_read_only", "1"),
+        ("event_scheduler", "OFF"),
+        ("init_replica", ""),
+        // Milliseconds between updates of the position from which the lag is computed.
+        ("replica_checkpoint_period", "10"),
+        ("replica_compressed_protocol", "0"),
+        ("replica_exec_mode", "STRICT"),
+        ("replica_max_allowed_packet", "1G"),
+        ("replica_net_timeout", "2000000"),
+        ("replica_preserve_commit_order", "1"),
+        ("replica_type_conversions", ""),
+    ],
+    fixed: &[
+        ("log_replica_updates", "0"),
+        ("replica_skip_errors", "OFF"),
+        ("replicate_same_server_id", "1"),
+        ("skip_replica_start", "1"),
+        ("relay_log_recovery", "0"),
+    ],
+    // A client could otherwise make the server skip a transaction.
+    also_locked: &["gtid_next", "gtid_purged", "sql_replica_skip_counter"],
+    accept: Connection::accept_with_sha2,
+    source_version: "8.4.0",
+    answers: &[
+        ("SELECT UNIX_TIMESTAMP()", Answer::Time),
+        ("SELECT @@GLOBAL.SERVER_ID", Answer::Row(&["1"])),
+        ("SELECT @@GLOBAL.SERVER_UUID", Answer::Row(&["00000000-0000-0000-0000-000000000001"])),
+        ("SELECT @@GLOBAL.GTID_MODE", Answer::Own),
+        ("SELECT @source_binlog_checksum", Answer::Row(&["NONE"])),
+    ],
+    // The pin has the channels of a writer that replicates from other servers.
+    start: |Source { port, password, file, offset, .. }| {
+        format!(
+            "RESET REPLICA ALL; CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_port = {port}, \
+             source_user = 'sixfold', source_password = '{password}', source_ssl = 0, source_auto_position = 0, \
+             source_log_file = '{file}', source_log_pos = {offset}, source_connect_retry = 1; START REPLICA"
+        )
+    },
+    status: Status {
+        query: "SHOW REPLICA STATUS",
+        applied_file: "Relay_Source_Log_File",
+        applied_offset: "Exec_Source_Log_Pos",
+        is_reading: "Replica_IO_Running",
+        is_applying: "Replica_SQL_Running",
+    },
+    stop_reading: "STOP REPLICA IO_THREAD",
+    last_registered: None,
+    waiters: "SELECT id FROM information_schema.processlist \
+        WHERE state IN ('Waiting for GTID to be committed', 'Waiting for the replica SQL thread to advance position')",
+    appliers: "SELECT id FROM information_schema.processlist WHERE user = 'system user' AND IFNULL(state, '') NOT LIKE '%source%'",
+    changed_settings: "SELECT CONCAT(variable_name, ' = ', IF(variable_value RLIKE '^-?[0-9]+([.][0-9]+)?$', variable_value, \
+        QUOTE(variable_value))) FROM performance_schema.variables_info JOIN performance_schema.global_variables \
+        USING (variable_name) WHERE variable_source = 'DYNAMIC' AND set_user <> 'sixfold'",
+    chunk_limits: "SET max_execution_time = 2000, lock_wait_timeout = 1",
+    snapshot_with_place: mysql_seam::SNAPSHOT_AT_END_OF_LOG,
+    own_tables: "_stats$|_log$|^gtid_executed$|^slave_|^replication_",
+    has_table_checksums: false,
 };
 
 /// A dump of accounts grants `PROXY`, as the administrator of a stock server may.
@@ -139,6 +209,12 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
     ("binlog_error_action", "ABORT_SERVER", AtRunTime, BINLOG),
     ("binlog_format", "ROW", AtRunTime, BINLOG),
     ("log_bin", "binlog", AtStart, BINLOG),
+    (
+        "binlog_transaction_compression",
+        "0",
+        AtRunTime,
+        "a replica's daemon must read the binary log",
+    ),
     (
         "binlog_expire_logs_auto_purge",
         "0",

@@ -1,6 +1,10 @@
 //! The shape of a dialect.
 
+use std::time::Duration;
+
 use innodb::Flavor;
+
+use super::reader::Reader;
 
 pub const DURABLE: &str = "a commit is durable only if it waits for the storage nodes";
 pub const BINLOG: &str = "recovery and replicas need every transaction in the row binary log";
@@ -19,12 +23,15 @@ pub struct Dialect {
     pub distribution: Distribution,
     pub options: Options,
     pub sql: Sql,
-    /// Whether an instance that does not write runs a server for reads. Otherwise it only stands by.
-    pub has_readers: bool,
+    pub reader: Reader,
     /// Whether a program of its own repairs and upgrades the system tables (rule M18).
     pub has_upgrade_program: bool,
     /// Whether it looks for its directory of temporary files before it has changed to the data directory.
     pub starts_in_data: bool,
+    /// A server that takes longer to shut down is killed, which loses nothing.
+    pub stops_within: Duration,
+    /// Whether its undo logs are in the system tablespace.
+    pub has_undo_in_system: bool,
     /// Whether a starting server reads its oldest binary log, and not only the newest (rule M9).
     pub reads_oldest_binlog: bool,
     /// The files that tell this server from others in replication. A copy of the volume must not keep them.

@@ -135,7 +135,11 @@ fn create_spaces(
         let file = files::create(data, path)?;
         let length = u64::from(size) * PAGE_BYTES as u64;
         file.set_len(length).with_context(name)?;
-        let later = if *space == 0 { undo::read_at_start(flavor, &pages) } else { Vec::new() };
+        let later = if *space == 0 && dialect::of(flavor).has_undo_in_system {
+            undo::read_at_start(&pages)
+        } else {
+            Vec::new()
+        };
         let later = later.iter().map(|id| id.page).zip(storage.pages(&later, stop)?);
         let mut cached = CachedSpace { id: *space, length, pages: Vec::new() };
         for (number, page) in (0u32..).zip(pages).chain(later) {

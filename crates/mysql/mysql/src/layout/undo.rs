@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use innodb::Flavor;
 use innodb::log::PageId;
 
 /// This page lists the rollback segments: 128 pairs of a tablespace and a header page.
@@ -18,11 +17,7 @@ const SLOTS: usize = 1024;
 const PAGES_MAX: usize = 1024;
 
 /// Those that lie beyond `first`, the first pages of the system tablespace.
-pub fn read_at_start(flavor: Flavor, first: &[Option<Vec<u8>>]) -> Vec<PageId> {
-    // MySQL's undo logs have tablespaces of their own.
-    if flavor == Flavor::Mysql {
-        return Vec::new();
-    }
+pub fn read_at_start(first: &[Option<Vec<u8>>]) -> Vec<PageId> {
     let link = |page: usize, at: usize| {
         let bytes = first.get(page)?.as_ref()?.get(at..)?.first_chunk()?;
         Some(u32::from_be_bytes(*bytes)).filter(|number| *number != u32::MAX)
@@ -53,8 +48,7 @@ mod tests {
         let mut first = vec![None; 8];
         first[5] = page(&[(60, 6), (68, 4000)]);
         first[6] = page(&[(56, 900), (72, 7), (80, 800)]);
-        let found: Vec<u32> =
-            read_at_start(Flavor::Mariadb, &first).iter().map(|id| id.page).collect();
+        let found: Vec<u32> = read_at_start(&first).iter().map(|id| id.page).collect();
         assert_eq!(found, [800, 900]);
     }
 }

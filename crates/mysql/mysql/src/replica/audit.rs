@@ -12,6 +12,7 @@ use daemon::ReplicaHeartbeat;
 use super::pin::Pins;
 use crate::catalog::lock;
 use crate::compare::{Key, TableName, quoted};
+use crate::dialect::Dialect;
 use crate::host::{AuditCounters, Shared};
 use crate::progress::Progress;
 use crate::server::Reconnecting;
@@ -75,6 +76,7 @@ impl Turns {
 
 pub struct Audit {
     pub dir: PathBuf,
+    pub dialect: &'static Dialect,
     pub interval: Duration,
     pub heartbeat: Weak<ReplicaHeartbeat<Pins>>,
     pub shared: Arc<Shared>,
@@ -131,7 +133,8 @@ impl Audit {
         let writer = writer.filter(|writer| writer.is_ready() && is_current);
         let Some((writer, next)) = writer.zip(state.turns.next()) else { return Ok(()) };
         let (mut session, table) = (Reconnecting::new(&self.dir, server).open()?, quoted(next.0));
-        let verdict = chunks::compare(&writer.relay, (&mut session, &progress), next)?;
+        let verdict =
+            chunks::compare(&writer.relay, self.dialect, (&mut session, &progress), next)?;
         let earlier =
             state.suspicion.take().filter(|(_, seen)| *seen == lock(&progress).definitions);
         match (verdict, earlier.map_or(1, |(times, _)| times + 1)) {

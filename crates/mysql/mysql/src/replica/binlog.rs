@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::clock;
 use crate::events::{COMPRESSED_QUERY, HEADER_BYTES, KIND_AT, LENGTH_AT, QUERY, Query};
 
 const MAGIC: &[u8] = b"\xfebin";
@@ -20,11 +21,16 @@ const MAY_RUN_EARLY: u8 = 8;
 /// Among a query's settings if it has used the time zone, and that was the host's.
 const HOST_TIME_ZONE: &[u8] = b"\x05\x06SYSTEM";
 
+/// Kinds of events. The servers share those below 160, of which 33 to 42 are MySQL's alone, except for 38.
 const STOP: u8 = 3;
 const ROTATE: u8 = 4;
 const FORMAT: u8 = 15;
 const COMMIT: u8 = 16;
+const INCIDENT: u8 = 26;
+const EARLIER_GTIDS: u8 = 35;
 const XA_PREPARE: u8 = 38;
+const COMPRESSED_TRANSACTION: u8 = 40;
+const TAGGED_GTID: u8 = 42;
 const ANNOTATION: u8 = 160;
 const CHECKPOINT: u8 = 161;
 const GTID: u8 = 162;
@@ -34,6 +40,8 @@ const GTID_LIST: u8 = 163;
 const JOINED_BYTES_MAX: usize = 32 << 10;
 /// Starting anew is faster than replaying more.
 const GROUP_BYTES_MAX: usize = 32 << 20;
+const NO_END: &str = "a transaction in the binary log has no end";
+const HAS_INCIDENT: &str = "the binary log reports an incident";
 pub const TOO_LARGE: &str = "a transaction is too large to replay";
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -129,7 +137,7 @@ impl Splitter {
                 }
                 return Some(true);
             }
-            (STOP | ROTATE | CHECKPOINT, None) => {
+            (STOP | ROTATE | CHECKPOINT | EARLIER_GTIDS, None) => {
                 self.is_rotated |= kind == ROTATE;
                 return Some(true);
             }
@@ -138,16 +146,18 @@ impl Splitter {
                 let stands_alone = body.get(GTID_FLAGS_AT)? & STANDS_ALONE != 0;
                 let last = (number(event, SERVER_AT)?, u64::from_le_bytes(*body.first_chunk()?));
                 self.open_gtid = Some((number(body, DOMAIN_AT)?, last));
-                let obstacle =
-                    open.is_some().then_some("a transaction in the binary log has no end");
+                let obstacle = open.is_some().then_some(NO_END);
                 open.insert(Group { stands_alone, obstacle, ..Group::default() })
+            }
+            // In MySQL's log, only the first statement tells whether the group is a transaction.
+            (_, open) if clock::GTID.contains(&kind) || kind == TAGGED_GTID => {
+                let tagged = (kind == TAGGED_GTID).then_some("a transaction has a GTID with a tag");
+                let obstacle = open.is_some().then_some(NO_END).or(tagged);
+                open.insert(Group { stands_alone: true, obstacle, ..Group::default() })
             }
             (_, Some(group)) => group,
             (_, open) => {
-                *open = Some(Group {
-                    obstacle: Some("the binary log reports an incident"),
-                    ..Group::default()
-                });
+                *open = Some(Group { obstacle: Some(HAS_INCIDENT), ..Group::default() });
                 return Some(true);
             }
         };
@@ -161,6 +171,14 @@ impl Splitter {
             QUERY => group.add_query(body),
             COMPRESSED_QUERY => {
                 group.obstacle = Some("a statement in the binary log is compressed");
+                Some(group.stands_alone)
+            }
+            COMPRESSED_TRANSACTION => {
+                group.obstacle = Some("a transaction in the binary log is compressed");
+                Some(true)
+            }
+            INCIDENT => {
+                group.obstacle = Some(HAS_INCIDENT);
                 Some(group.stands_alone)
             }
             _ => Some(matches!(kind, COMMIT | XA_PREPARE)),
@@ -184,6 +202,7 @@ impl Group {
     fn plain_domain(&self) -> Option<u32> {
         let (gtid, last) = self.events.first().zip(self.events.last())?;
         let is_plain = self.obstacle.is_none()
+            && gtid[KIND_AT] == GTID
             && self.statements.is_empty()
             && last[KIND_AT] == COMMIT
             && gtid[HEADER_BYTES + GTID_FLAGS_AT] & IS_TRANSACTIONAL != 0;
@@ -225,6 +244,7 @@ impl Group {
         if has(settings, HOST_TIME_ZONE) && has(text, b"ALTER") {
             self.obstacle = Some("an ALTER has used the time zone of the writer's host");
         }
+        self.stands_alone &= text != b"BEGIN" && !text.starts_with(b"XA START ");
         self.statements.push(text.to_vec());
         Some(self.stands_alone || matches!(text, b"COMMIT" | b"ROLLBACK"))
     }
@@ -275,8 +295,12 @@ mod tests {
             (QUERY, &query),
             (GTID, &[0; 19]),
         ];
+        file_of(&events)
+    }
+
+    fn file_of(events: &[(u8, &[u8])]) -> Vec<u8> {
         let mut file = MAGIC.to_vec();
-        for (kind, body) in events {
+        for &(kind, body) in events {
             let mut event = [&[kind; HEADER_BYTES], body, &[0xcc; CHECKSUM_BYTES]].concat();
             let end = file.len() + event.len();
             place(&mut event, end as u32);
@@ -294,6 +318,25 @@ mod tests {
         assert!(joined.join(&mut group(1)));
         let kinds: Vec<_> = joined.events.iter().map(|event| event[KIND_AT]).collect();
         assert_eq!(kinds, [GTID, 23, 23, COMMIT]);
+    }
+
+    #[test]
+    fn a_group_of_mysql_is_a_transaction_only_if_it_begins_one() {
+        let [begin, xa_start, ddl] = [&b"BEGIN"[..], b"XA START X'78',X'',1", b"DROP TABLE t"]
+            .map(|text| [&[0; QUERY_HEAD_BYTES + 1][..], text].concat());
+        let (gtid, rows) = ((clock::GTID[1], &[0; 42][..]), (30, &[7; 40][..]));
+        let groups: [&[(u8, &[u8])]; 6] = [
+            &[(FORMAT, &[1; 80])],
+            &[(EARLIER_GTIDS, &[0; 8])],
+            &[gtid, (QUERY, &begin), (QUERY, &ddl), rows, (COMMIT, &[0; 8])],
+            &[gtid, (QUERY, &ddl)],
+            &[gtid, (QUERY, &xa_start), rows, (XA_PREPARE, &[0; 8])],
+            &[gtid, (COMPRESSED_TRANSACTION, &[0; 8])],
+        ];
+        let found = Splitter::default().take(&file_of(&groups.concat())).expect("valid");
+        let shapes: Vec<_> =
+            found.iter().map(|group| (group.events.len(), group.obstacle.is_some())).collect();
+        assert_eq!(shapes, [(0, false), (0, false), (5, false), (2, false), (4, false), (2, true)]);
     }
 
     #[test]

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use mywire::server::{Column, Connection, Reply};
+use mywire::server::Connection;
 use types::Lsn;
 
 use super::binlog::{self, Group};
+use super::clock::Clock;
+use super::greeting::greet;
 use super::statements::{Replay, judge};
 use super::stream::Stream;
 use super::tail::{Tail, Unreachable};
 use crate::catalog::lock;
 use crate::compare::{Changes, Risk, TableName, least_risk};
-use crate::create::random_password;
+use crate::dialect::Reader;
 use crate::progress::{Place, Progress};
 use crate::server::Reconnecting;
 use crate::storage::Members;
@@ -25,14 +27,11 @@ const POLL_SOON: Duration = Duration::from_millis(8);
 const POLL_LATER: Duration = Duration::from_millis(25);
 const MANY_BYTES: u64 = 8 << 10;
 const IDLE_AFTER: Duration = Duration::from_secs(2);
-const LOGIN_WITHIN: Duration = Duration::from_secs(5);
 const BUFFERED_BYTES_MAX: u64 = 1 << 20;
 /// Up to this lag, transactions are joined, which takes less CPU. Beyond it they stay apart, to run in parallel.
 const JOINED_LAG_MAX: Duration = Duration::from_millis(300);
 /// A table's definition is known once the server has replayed the DDL that it was given.
 const DEFINED_WITHIN: Duration = Duration::from_secs(2);
-const QUERY: u8 = 3;
-const DUMP: u8 = 0x12;
 
 /// The sockets outlive the feed. The server would otherwise keep calling a port that anybody could take.
 pub struct Sockets {
@@ -59,6 +58,7 @@ pub struct Feed<'a> {
     flushed: u64,
     /// The format description with which each file of the stream begins.
     format: Vec<u8>,
+    clock: Clock,
     session: Reconnecting,
     /// What the server has said since the last DDL about its versioned tables, and whether it may lack that DDL.
     risks: BTreeMap<TableName, Option<Risk>>,
@@ -68,10 +68,11 @@ pub struct Feed<'a> {
 }
 
 impl<'a> Feed<'a> {
-    /// Waits for the server. MariaDB replicates only over TCP; other local users do not have the password.
+    /// Waits for the server. It replicates only over TCP; other local users do not have the password.
     pub fn accept(
         sockets: &Sockets,
-        (password, session): (&str, Reconnecting),
+        (password, mut session): (&str, Reconnecting),
+        reader: &Reader,
         progress: &'a Mutex<Progress>,
         is_over: &'a dyn Fn() -> bool,
     ) -> anyhow::Result<Feed<'a>> {
@@ -80,7 +81,7 @@ impl<'a> Feed<'a> {
                 std::thread::sleep(POLL_SOON);
                 continue;
             };
-            match greet(socket.try_clone()?, password) {
+            match greet(socket.try_clone()?, password, reader, &mut session) {
                 Ok(server) => {
                     sockets.accepted.get_or_init(|| socket);
                     return Ok(Feed {
@@ -90,6 +91,7 @@ impl<'a> Feed<'a> {
                         sent: Stream::default(),
                         flushed: 0,
                         format: Vec::new(),
+                        clock: Clock::default(),
                         session: session.within(DEFINED_WITHIN),
                         risks: BTreeMap::new(),
                         has_new_ddl: false,
@@ -155,6 +157,9 @@ impl<'a> Feed<'a> {
     ) -> anyhow::Result<()> {
         if let Some(why) = group.obstacle {
             bail!(why);
+        }
+        if let Some(first) = group.events.first_mut() {
+            self.clock.renumber(end.0, first);
         }
         let (mut changes, mut is_ddl) = (Changes::default(), false);
         group.events.iter().for_each(|event| _ = changes.add(event));
@@ -254,29 +259,5 @@ impl<'a> Feed<'a> {
     fn flush(&mut self) -> anyhow::Result<()> {
         self.flushed = self.sent.end;
         self.server.flush().context("its replication was interrupted")
-    }
-}
-
-/// Answers what a replica asks before it asks for the log.
-fn greet(socket: TcpStream, password: &str) -> anyhow::Result<Connection<TcpStream>> {
-    socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(LOGIN_WITHIN))?;
-    let challenge = random_password()?.as_bytes()[..20].try_into()?;
-    let mut server = Connection::accept(socket, "10.11.0-MariaDB", &challenge, Some(password))?;
-    let row = |values: &[&str]| {
-        let row = values.iter().map(|value| Some(value.as_bytes().to_vec())).collect();
-        Reply::Rows(vec![Column::new(b"value"); values.len()], vec![row])
-    };
-    loop {
-        let reply = match server.command()?.split_first() {
-            Some((&DUMP, _)) => return Ok(server),
-            Some((&QUERY, b"SELECT UNIX_TIMESTAMP()")) => {
-                row(&[&UNIX_EPOCH.elapsed()?.as_secs().to_string()])
-            }
-            Some((&QUERY, b"SHOW VARIABLES LIKE 'SERVER_ID'")) => row(&["server_id", "1"]),
-            Some((&QUERY, b"SELECT @master_binlog_checksum")) => row(&["NONE"]),
-            _ => Reply::Done(0),
-        };
-        server.reply(&reply, false);
     }
 }

@@ -17,6 +17,7 @@ use super::stream::{self, Stream};
 use super::tail::Tail;
 use crate::catalog::lock;
 use crate::create::random_password;
+use crate::dialect::{Reader, Source};
 use crate::host::Host;
 use crate::layout;
 use crate::progress::Progress;
@@ -27,7 +28,6 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// A server that drains gives back all but this much of its buffer pool, or an eighth.
 const BUFFER_BYTES_KEPT: u64 = 128 << 20;
-const LAST_REGISTERED: &str = "SELECT MAX(transaction_id) FROM mysql.transaction_registry";
 
 /// Marks an error that another try would repeat.
 #[derive(Debug)]
@@ -62,6 +62,7 @@ pub struct Follower {
     pub start_time: Duration,
     pub wasted_start: WastedStart,
     pub trend: Mutex<Trend>,
+    reader: &'static Reader,
     sockets: Arc<Sockets>,
     pub home: Arc<Home>,
 }
@@ -102,10 +103,11 @@ impl Follower {
             start_time: begun.elapsed(),
             wasted_start: WastedStart::default(),
             trend: Mutex::default(),
+            reader: &host.programs.dialect().reader,
             sockets: Arc::new(sockets),
             home: Arc::new(home),
         };
-        tracing::info!(pin = %at, ms = follower.start_time.as_millis(), "MariaDB has started on the volume");
+        tracing::info!(pin = %at, ms = follower.start_time.as_millis(), "{} has started on the volume", host.programs.name());
         follower
             .follow(tail, Arc::clone(members), port, host.settings.changes_ddl())
             .map(|()| follower)
@@ -120,17 +122,19 @@ impl Follower {
     ) -> anyhow::Result<()> {
         let (sockets, password) = (Arc::clone(&self.sockets), random_password()?);
         // Recovery has committed exactly the transactions in the pinned binary log.
-        let position = tail.splitter.position();
-        let start = format!(
-            "SET GLOBAL gtid_slave_pos = '{position}'; \
-             CHANGE MASTER TO master_host = '127.0.0.1', master_port = {port}, master_user = 'sixfold', \
-             master_password = '{password}', master_ssl = 0, master_ssl_verify_server_cert = 0, master_use_gtid = no, \
-             master_log_file = '{}', master_log_pos = {FIRST_EVENT_AT}, master_connect_retry = 1; START SLAVE",
-            Stream::default().file()
-        );
+        let (position, file, reader) =
+            (tail.splitter.position(), Stream::default().file(), self.reader);
+        let source = Source {
+            port,
+            password: &password,
+            file: &file,
+            offset: FIRST_EVENT_AT,
+            position: &position,
+        };
+        let start = (reader.start)(&source);
         let session = self.server.session();
         self.spawn("feed", move |progress, is_over| {
-            Feed::accept(&sockets, (&password, session), progress, is_over)?.run(
+            Feed::accept(&sockets, (&password, session), reader, progress, is_over)?.run(
                 tail,
                 &members,
                 changes_ddl,
@@ -140,16 +144,18 @@ impl Follower {
         self.server.board.binlogs_missing_below.store(0, Relaxed);
         let (session, board) = (self.server.session(), Arc::clone(&self.server.board));
         let (progress, alive) = (Arc::clone(&self.progress), self.server.alive());
-        let retire = move || retire::run(session, &progress, &board, &alive);
+        let retire = move || retire::run(session, reader, &progress, &board, &alive);
         std::thread::Builder::new().name("retire".to_owned()).spawn(retire)?;
         let mut session = self.server.session();
         self.spawn("follow", move |progress, is_over| {
-            let registered = session.query(LAST_REGISTERED).ok();
+            let last_registered =
+                |session: &mut Reconnecting| session.query(reader.last_registered?).ok();
+            let registered = last_registered(&mut session);
             session.query(&start).context("cannot start replication")?;
             for round in (0u64..).take_while(|_| !is_over()) {
-                ask_position(&mut session, progress)?;
+                ask_position(&mut session, reader, progress)?;
                 if round.is_multiple_of(8) {
-                    let is_same = session.query(LAST_REGISTERED).ok() == registered;
+                    let is_same = last_registered(&mut session) == registered;
                     ensure!(is_same, "rows that are versioned by transaction got other numbers");
                 }
                 std::thread::sleep(ASK_EVERY);
@@ -191,11 +197,8 @@ impl Follower {
 
     /// Repeats what users have set with `SET GLOBAL` on the server that this one replaces.
     pub fn inherit_settings(&self, old: &Follower) -> Result<(), mywire::Error> {
-        let changed = old.server.session().within(ANSWER_WITHIN).query(
-            "SELECT CONCAT(variable_name, ' = ', IF(numeric_max_value IS NULL, QUOTE(global_value), global_value)) \
-             FROM information_schema.system_variables \
-             WHERE global_value_origin = 'SQL' AND variable_name NOT LIKE 'GTID%'",
-        )?;
+        let changed =
+            old.server.session().within(ANSWER_WITHIN).query(self.reader.changed_settings)?;
         let mut session = self.server.session().within(ANSWER_WITHIN);
         let settings = changed.rows.into_iter().flatten().flatten();
         let outcomes: Vec<_> =
@@ -213,19 +216,24 @@ impl Follower {
     }
 }
 
-fn ask_position(session: &mut Reconnecting, progress: &Mutex<Progress>) -> anyhow::Result<()> {
+fn ask_position(
+    session: &mut Reconnecting,
+    reader: &Reader,
+    progress: &Mutex<Progress>,
+) -> anyhow::Result<()> {
     let (was_connected, asked) = (lock(progress).polled.is_some(), Instant::now());
-    let status = session.query("SHOW SLAVE STATUS")?;
+    let columns = &reader.status;
+    let status = session.query(columns.query)?;
     let text = |column| status.get(column).unwrap_or_default();
-    let applied = stream::position(text("Relay_Master_Log_File"), text("Exec_Master_Log_Pos"));
+    let applied = stream::position(text(columns.applied_file), text(columns.applied_offset));
     lock(progress).on_applied(applied.unwrap_or(0), asked);
     ensure!(text("Last_SQL_Errno") == "0", "replication failed: {}", text("Last_SQL_Error"));
-    let is_reading = match text("Slave_IO_Running") {
+    let is_reading = match text(columns.is_reading) {
         "Connecting" => !was_connected,
         state => state != "No",
     };
     ensure!(
-        is_reading && text("Slave_SQL_Running") == "Yes",
+        is_reading && text(columns.is_applying) == "Yes",
         "replication has stopped. {}",
         text("Last_IO_Error")
     );

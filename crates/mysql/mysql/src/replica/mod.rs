@@ -4,13 +4,15 @@
 //! Where replay could give another result or takes too long, and when the pin has grown old, it starts another server
 //! on a new pin, and lets the first drain.
 //!
-//! Reading order: `binlog`, `statements`, `tail`, `stream` and `feed` (the log's way from storage to a server), `pin`,
-//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `region`, `servers`, `audit` and `standby`.
+//! Reading order: `binlog`, `statements`, `tail`, `stream`, `clock`, `greeting` and `feed` (the log's way from storage to a server), `pin`,
+//! `retire` and `follow` (one server), `port`, `policy`, `hold`, `region`, `servers` and `audit`.
 
 mod audit;
 mod binlog;
+mod clock;
 mod feed;
 mod follow;
+mod greeting;
 mod hold;
 mod pin;
 mod policy;
@@ -18,7 +20,6 @@ mod port;
 mod region;
 mod retire;
 mod servers;
-mod standby;
 mod statements;
 mod stream;
 mod tail;
@@ -84,10 +85,6 @@ pub fn run(host: &Host<'_>, volume: VolumeId) -> anyhow::Result<End> {
 
 /// Returns why its servers have ended. It waits for a writer that keeps a binary log, and can be promoted meanwhile.
 fn serve(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<anyhow::Error> {
-    if !host.programs.dialect().has_readers {
-        let Err(why) = standby::run(host, heartbeat);
-        return Ok(why);
-    }
     let mut is_said = false;
     loop {
         let port = Port::open(host.config)?;
@@ -111,12 +108,13 @@ fn serve(host: &Host<'_>, heartbeat: &ReplicaHeartbeat<Pins>) -> anyhow::Result<
 fn start_audit(host: &Host<'_>, heartbeat: &Arc<ReplicaHeartbeat<Pins>>) -> std::io::Result<()> {
     let audit = Audit {
         dir: host.config.dir.clone(),
+        dialect: host.programs.dialect(),
         interval: host.settings.replica.compare_interval,
         heartbeat: Arc::downgrade(heartbeat),
         shared: Arc::clone(&host.shared),
         counters: host.audit.clone(),
     };
-    if audit.interval.is_zero() || !host.programs.dialect().has_readers {
+    if audit.interval.is_zero() {
         return Ok(());
     }
     std::thread::Builder::new().name("audit".to_owned()).spawn(|| audit.run()).map(drop)

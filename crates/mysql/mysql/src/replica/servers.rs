@@ -110,7 +110,7 @@ impl<'a> Servers<'a> {
             std::thread::sleep(LOOK_EVERY);
             self.report()?;
             if let Some(status) = self.current.server.exit() {
-                bail!("MariaDB exited ({status})");
+                bail!("{} exited ({status})", self.host.programs.name());
             }
             self.drain();
             let slow = || self.facts(&self.current).is_slow().then(|| "replay is slow".to_owned());

@@ -34,6 +34,8 @@ pub struct Translator {
     pub activity: Activity,
     /// File numbers by handle.
     handles: HashMap<u64, u64>,
+    /// MySQL's new tablespaces that have no first page yet, each with its path if that is known.
+    headless: BTreeMap<u32, Option<Vec<u8>>>,
     /// The changes of the record being built.
     draft: BTreeMap<GroupId, Vec<Change>>,
     /// Finished records, for the caller to take.
@@ -45,7 +47,16 @@ pub struct Translator {
 impl Translator {
     pub fn new(last: Span, innodb_lsn: u64, activity: Activity) -> Translator {
         let (handles, draft, records) = (HashMap::new(), BTreeMap::new(), Vec::new());
-        Translator { last, innodb_lsn, activity, handles, draft, records, now: 0 }
+        Translator {
+            last,
+            innodb_lsn,
+            activity,
+            handles,
+            headless: BTreeMap::new(),
+            draft,
+            records,
+            now: 0,
+        }
     }
 
     /// Where the last record ends.
@@ -124,6 +135,7 @@ impl Translator {
     }
 
     fn drop_space(&mut self, catalog: &mut Catalog, id: u32) {
+        self.headless.remove(&id);
         let Some(space) = catalog.remove_space(id) else { return };
         self.delete(FIRST_GROUP, Key::Space(id).onwards());
         self.delete(FIRST_GROUP, Key::Extent(id, 0).onwards());

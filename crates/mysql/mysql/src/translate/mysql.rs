@@ -25,15 +25,13 @@ impl Translator {
         let (start, mut mtrs, mut counted) = (Position(start), Vec::new(), BTreeSet::new());
         let end = start.plus(bytes.len());
         for mtr in Mtrs::new(start, bytes) {
-            let (mtr, mut pages, mut new_spaces) = (mtr?, Vec::new(), Vec::new());
+            let (mtr, mut pages, mut new_pages) = (mtr?, Vec::new(), Vec::new());
             for record in Records::new(mtr.records) {
                 match record.with_context(|| {
                     format!("in the mini-transaction before LSN {}", mtr.end.lsn())
                 })? {
                     Record::Page(id, operation) => {
-                        new_spaces.extend(
-                            (id.page == 0 && operation == Operation::Init).then_some(id.space),
-                        );
+                        new_pages.extend((operation == Operation::Init).then_some(id));
                         pages.extend((pages.last() != Some(&id)).then_some(id));
                     }
                     Record::Counter(counter) => {
@@ -44,7 +42,7 @@ impl Translator {
                     _ => {}
                 }
             }
-            mtrs.push((mtr, pages, new_spaces));
+            mtrs.push((mtr, pages, new_pages));
         }
         ensure!(
             mtrs.last().is_some_and(|(mtr, ..)| mtr.end == end),
@@ -60,12 +58,8 @@ impl Translator {
         }
         // Only the write of its redo shows a commit that the binary log does not have.
         let last_with_pages = mtrs.iter().rposition(|(_, pages, _)| !pages.is_empty());
-        for (index, (mtr, mut pages, new_spaces)) in mtrs.into_iter().enumerate() {
-            for space in new_spaces {
-                if !catalog.spaces.contains_key(&space) {
-                    self.add_space(catalog, space, UNNAMED);
-                }
-            }
+        for (index, (mtr, mut pages, new_pages)) in mtrs.into_iter().enumerate() {
+            new_pages.into_iter().for_each(|id| self.begin_page(catalog, id));
             pages.sort_unstable();
             pages.dedup();
             for id in pages {
@@ -104,7 +98,20 @@ impl Translator {
         Ok(())
     }
 
-    /// A tablespace in the catalog always has its first page: from its redo, or from this image.
+    /// An undo tablespace is announced by nothing but the redo of its pages, and its second page comes before its first.
+    fn begin_page(&mut self, catalog: &mut Catalog, id: PageId) {
+        if !catalog.spaces.contains_key(&id.space) {
+            self.add_space(catalog, id.space, UNNAMED);
+            self.headless.insert(id.space, None);
+        }
+        if id.page == 0
+            && let Some(path) = self.headless.remove(&id.space).flatten()
+        {
+            self.move_space(catalog, id.space, &path);
+        }
+    }
+
+    /// A tablespace gets its path only once it has its first page: from its redo, or from this image.
     fn name_space(
         &mut self,
         catalog: &mut Catalog,
@@ -120,7 +127,10 @@ impl Translator {
             "the new file {} begins with {first_written:?}, which is not new",
             path.escape_ascii()
         );
-        self.add_space(catalog, first_written.space, path);
+        match self.headless.get_mut(&first_written.space).filter(|_| first_written.page != 0) {
+            Some(later) => *later = Some(path.to_vec()),
+            None => self.add_space(catalog, first_written.space, path),
+        }
         Ok(())
     }
 }

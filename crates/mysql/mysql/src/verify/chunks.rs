@@ -12,8 +12,9 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use tls::Channel;
 
-use super::exchange::{Hold, place_of, receive, send, snapshot};
-use crate::compare::{Chunk, Key, SETTINGS, Sql as _, Table, TableName};
+use super::exchange::{Hold, receive, send, snapshot, snapshot_with_place};
+use crate::compare::{Chunk, Key, Sql as _, Table, TableName};
+use crate::dialect::Dialect;
 use crate::progress::{Place, Progress};
 use crate::server::Session;
 
@@ -21,8 +22,6 @@ pub const PREAMBLE: [u8; 16] = *b"sixfold chunks 1";
 const CHUNK_ROWS: u64 = 5000;
 /// Replay is held while the replica waits for the place.
 const PLACE_WITHIN: Duration = Duration::from_millis(250);
-/// A table without a usable key is one chunk, and is left out if reading it takes longer.
-const LIMITS: &str = "SET max_statement_time = 2, lock_wait_timeout = 1";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +40,9 @@ pub enum Verdict {
     Skipped,
 }
 
-fn describe(session: &mut Session, name: &TableName) -> Result<Option<Table>> {
-    session.query(&format!("{SETTINGS}; {LIMITS}"))?;
+/// A table without a usable key is one chunk, and is left out if reading it exceeds the limits.
+fn describe(session: &mut Session, dialect: &Dialect, name: &TableName) -> Result<Option<Table>> {
+    session.query(dialect.reader.chunk_limits)?;
     Ok(Table::describe(session, name)?.filter(|table| !table.is_sequence))
 }
 
@@ -52,17 +52,16 @@ fn read(session: &mut Session, table: &Table, chunk: Chunk) -> Result<Found> {
 }
 
 /// The writer's side.
-pub fn answer(replica: &Channel, dir: &Path) -> Result<()> {
+pub fn answer(replica: &Channel, dir: &Path, dialect: &Dialect) -> Result<()> {
     replica.clear_deadline()?;
     replica.socket().set_read_timeout(Some(ANSWER_WITHIN))?;
     let mut session = crate::server::Reconnecting::new(dir, None).open()?;
     send(replica, &())?;
     let (name, after): (TableName, Option<Key>) = receive(replica)?;
-    snapshot(&mut session)?;
-    send(replica, &place_of(&mut session)?)?;
+    send(replica, &snapshot_with_place(&mut session, dialect)?)?;
     receive::<()>(replica)?;
     let work = || {
-        let table = describe(&mut session, &name)?.context("no such table")?;
+        let table = describe(&mut session, dialect, &name)?.context("no such table")?;
         let chunk = table.chunk(&mut session, after, CHUNK_ROWS)?;
         read(&mut session, &table, chunk)
     };
@@ -72,6 +71,7 @@ pub fn answer(replica: &Channel, dir: &Path) -> Result<()> {
 /// The replica's side.
 pub fn compare(
     relay: &str,
+    dialect: &Dialect,
     (session, progress): (&mut Session, &Mutex<Progress>),
     (name, after): (&TableName, Option<&Key>),
 ) -> Result<Verdict> {
@@ -83,12 +83,14 @@ pub fn compare(
     writer.socket().set_read_timeout(Some(PLACE_WITHIN))?;
     send(&writer, &(name, after))?;
     hold.replay_to(receive::<Place>(&writer)?, PLACE_WITHIN * 4)?;
-    snapshot(session)?;
+    snapshot(session, dialect)?;
     drop(hold);
     writer.socket().set_read_timeout(Some(ANSWER_WITHIN))?;
     send(&writer, &())?;
     let Some(theirs) = receive::<Option<Found>>(&writer)? else { return Ok(Verdict::Skipped) };
-    let Some(table) = describe(session, name)?.filter(|table| table.shape() == theirs.shape) else {
+    let Some(table) =
+        describe(session, dialect, name)?.filter(|table| table.shape() == theirs.shape)
+    else {
         return Ok(Verdict::Different);
     };
     Ok(match read(session, &table, theirs.chunk.clone()) {

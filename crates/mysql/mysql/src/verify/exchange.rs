@@ -11,6 +11,8 @@ use serde::de::DeserializeOwned;
 use tls::Channel;
 
 use crate::catalog::lock;
+use crate::compare;
+use crate::dialect::Dialect;
 use crate::progress::{Place, Progress};
 use crate::server::Session;
 
@@ -52,19 +54,25 @@ impl Drop for Hold<'_> {
     }
 }
 
-/// Begins a transaction with a snapshot, and the savepoint `unlocked`.
-pub fn snapshot(session: &mut Session) -> Result<(), mywire::Error> {
-    let begun = session.query(
-        "SET old_mode = '', sql_quote_show_create = 1, time_zone = '+00:00', \
-         lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
-         START TRANSACTION WITH CONSISTENT SNAPSHOT; SAVEPOINT unlocked",
-    );
-    begun.map(drop)
+fn prepare(session: &mut Session, dialect: &Dialect) -> Result<(), mywire::Error> {
+    let prepared = session.query(&format!(
+        "{}; SET sql_quote_show_create = 1, lock_wait_timeout = 5",
+        compare::settings(dialect.flavor)
+    ));
+    prepared.map(drop)
 }
 
-/// The place of a snapshot on the writer.
-pub fn place_of(session: &mut Session) -> anyhow::Result<Place> {
-    let status = session.query("SHOW STATUS LIKE 'binlog_snapshot_%'")?.rows;
+/// Begins a transaction with a snapshot, and the savepoint `unlocked`.
+pub fn snapshot(session: &mut Session, dialect: &Dialect) -> Result<(), mywire::Error> {
+    prepare(session, dialect)?;
+    session.query("START TRANSACTION WITH CONSISTENT SNAPSHOT; SAVEPOINT unlocked").map(drop)
+}
+
+/// The same on the writer, which also returns the snapshot's place.
+pub fn snapshot_with_place(session: &mut Session, dialect: &Dialect) -> anyhow::Result<Place> {
+    prepare(session, dialect)?;
+    let status = session.query(dialect.reader.snapshot_with_place)?.rows;
+    session.query("SAVEPOINT unlocked")?;
     let value = |row: usize| status.get(row)?.get(1)?.as_deref();
     let file = value(0).and_then(|name| binlog_number(name.as_bytes()));
     file.zip(value(1).and_then(|at| at.parse().ok())).context("the writer has no binary log")

@@ -140,9 +140,7 @@ fn compare(
     compare_files(&data, storage, inspector, &mut report)?;
     let instances = host.control.instances(served_volume(dir).context("the volume is unknown")?)?;
     let listed = daemon::topology::list(&instances, 0).into_iter().map(|listed| listed.heartbeat);
-    for replica in listed
-        .filter(|instance| dialect.has_readers && instance.role == InstanceRole::Replica && !stop())
-    {
+    for replica in listed.filter(|instance| instance.role == InstanceRole::Replica && !stop()) {
         let findings = replicas::compare(dir, storage, (&replica.name, &replica.relay));
         report.replicas += 1;
         report.replica_tables_compared += findings.equal;

@@ -9,11 +9,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
-use mywire::identifier;
 use tls::Channel;
 
-use super::exchange::{Hold, place_of, receive, send, snapshot};
+use super::exchange::{Hold, receive, send, snapshot, snapshot_with_place};
 use crate::catalog::lock;
+use crate::compare::{Chunk, Table, TableName, quoted};
+use crate::dialect::{self, Dialect};
 use crate::host::Shared;
 use crate::progress::Place;
 use crate::server::{Reconnecting, Session};
@@ -25,11 +26,11 @@ const ROUNDS: usize = 4;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest that each step holds a replica's replay.
 const STEP_WITHIN: Duration = Duration::from_secs(5);
-/// Each server keeps its own statistics, logs, replication position and times of events.
+/// A pattern follows, for the tables in which each server keeps its own statistics, logs and replication position.
 const TABLES: &str = "
     SELECT table_schema, table_name, IF(table_type = 'SEQUENCE', 'sequence', 'table') FROM information_schema.tables
     WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED', 'SEQUENCE') AND table_schema <> 'performance_schema'
-      AND NOT (table_schema = 'mysql' AND table_name RLIKE '_stats$|_log$|^gtid_slave_pos|^event$')";
+      AND NOT (table_schema = 'mysql' AND table_name RLIKE";
 
 /// By description, such as ``table `shop`.`orders` ``. `None` if it could not be read.
 type Checksums = BTreeMap<String, Option<String>>;
@@ -44,13 +45,13 @@ pub struct Findings {
 
 /// The writer's side.
 pub fn compare(dir: &Path, storage: &Storage, (name, relay): (&str, &str)) -> Findings {
-    let mut findings = Findings::default();
+    let (mut findings, dialect) = (Findings::default(), dialect::of(lock(&storage.catalog).flavor));
     let mut suspects: Option<BTreeSet<String>> = None;
     // The writer's checksums in each round, and whether no DDL or XA statement ran meanwhile.
     let (mut rounds, mut failure) = (Vec::new(), None);
     for _ in 0..ROUNDS {
         let before = storage.activity().ok().filter(|activity| activity.is_quiet());
-        match exchange(dir, relay, suspects.as_ref()) {
+        match exchange(dir, dialect, relay, suspects.as_ref()) {
             Ok((ours, theirs)) => {
                 let is_equal = |table: &&String| {
                     ours.get(*table) == theirs.get(*table) && ours[*table].is_some()
@@ -84,6 +85,7 @@ pub fn compare(dir: &Path, storage: &Storage, (name, relay): (&str, &str)) -> Fi
 
 fn exchange(
     dir: &Path,
+    dialect: &Dialect,
     relay: &str,
     only: Option<&BTreeSet<String>>,
 ) -> anyhow::Result<(Checksums, Checksums)> {
@@ -96,10 +98,9 @@ fn exchange(
     held.map_err(|why| anyhow!(why))?;
     let begun = Instant::now();
     let mut session = Reconnecting::new(dir, None).open()?;
-    snapshot(&mut session)?;
-    let place = place_of(&mut session)?;
+    let place = snapshot_with_place(&mut session, dialect)?;
     send(&replica, &(place, only))?;
-    let ours = checksums(&mut session, only)?;
+    let ours = checksums(&mut session, dialect, only)?;
     // The replica's cache may be cold.
     replica.socket().set_read_timeout(Some(20 * (begun.elapsed() + STEP_WITHIN)))?;
     let theirs: Result<Checksums, String> = receive(&replica)?;
@@ -108,6 +109,7 @@ fn exchange(
 
 /// The replica's side.
 pub fn answer(writer: &Channel, dir: &Path, shared: &Shared) {
+    let dialect = dialect::of(*lock(&shared.flavor));
     let work = || {
         let current = lock(&shared.replica).clone();
         let current = current.and_then(|(progress, number)| Some((progress.upgrade()?, number)));
@@ -119,25 +121,48 @@ pub fn answer(writer: &Channel, dir: &Path, shared: &Shared) {
         let (place, only): (Place, Option<BTreeSet<String>>) = receive(writer)?;
         hold.replay_to(place, STEP_WITHIN)?;
         let mut session = Reconnecting::new(dir, number).open()?;
-        snapshot(&mut session)?;
+        snapshot(&mut session, dialect)?;
         drop(hold);
-        checksums(&mut session, only.as_ref())
+        checksums(&mut session, dialect, only.as_ref())
     };
     send(writer, &work().map_err(|error| format!("{error:#}"))).ok(); // the writer may have gone
 }
 
-fn checksums(session: &mut Session, only: Option<&BTreeSet<String>>) -> anyhow::Result<Checksums> {
+/// `None` if the table is gone.
+fn checksum(
+    session: &mut Session,
+    dialect: &Dialect,
+    name: &TableName,
+) -> anyhow::Result<Option<String>> {
+    if dialect.reader.has_table_checksums {
+        let sum = session.query(&format!("CHECKSUM TABLE {} EXTENDED", quoted(name)))?;
+        return Ok(sum.get("Checksum").map(str::to_owned));
+    }
+    let Some(table) = Table::describe(session, name)? else { return Ok(None) };
+    match session.query(&table.checksum(&Chunk::default(), table.stored())?) {
+        Ok(sum) => Ok(Some(format!("{:?}", sum.rows))),
+        // DDL has replaced the table since the snapshot.
+        Err(error) if error.code().is_some() => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn checksums(
+    session: &mut Session,
+    dialect: &Dialect,
+    only: Option<&BTreeSet<String>>,
+) -> anyhow::Result<Checksums> {
     let mut found = Checksums::new();
-    for row in session.query(TABLES)?.rows {
+    for row in session.query(&format!("{TABLES} '{}')", dialect.reader.own_tables))?.rows {
         let [Some(database), Some(table), Some(kind)] = &row[..] else { continue };
-        let name = format!("{}.{}", identifier(database), identifier(table));
-        let description = format!("{kind} {name}");
+        let name = (database.clone(), table.clone());
+        let description = format!("{kind} {}", quoted(&name));
         if only.is_none_or(|only| only.contains(&description)) {
-            let sum = session.query(&format!("CHECKSUM TABLE {name} EXTENDED"))?;
+            let sum = checksum(session, dialect, &name)?;
             let definition =
-                session.query(&format!("SHOW CREATE TABLE {name}")).unwrap_or_default();
+                session.query(&format!("SHOW CREATE TABLE {}", quoted(&name))).unwrap_or_default();
             session.query("ROLLBACK TO unlocked")?;
-            let both = sum.get("Checksum").zip(definition.get("Create Table"));
+            let both = sum.zip(definition.get("Create Table"));
             found.insert(
                 description,
                 both.map(|(sum, definition)| format!("{sum} {}", digest(definition))),

@@ -19,8 +19,6 @@ use crate::host::Repair;
 use crate::server::{Role, Server};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A server that takes longer to shut down is killed, which loses nothing.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 pub struct Watch<'a> {
     pub state: &'a WriterState<'a>,
@@ -87,8 +85,8 @@ impl Watch<'_> {
 
     fn terminate(&mut self) {
         self.server.terminate();
-        let begun = Instant::now();
-        while self.server.exit().is_none() && begun.elapsed() < STOP_WITHIN && !self.is_cut_off() {
+        let (begun, limit) = (Instant::now(), self.state.host.programs.dialect().stops_within);
+        while self.server.exit().is_none() && begun.elapsed() < limit && !self.is_cut_off() {
             std::thread::sleep(LOOK_EVERY);
         }
     }

@@ -77,6 +77,8 @@ pub(super) fn cluster(
     }
     let cluster = &status.cluster;
     let mut facts = vec![status.state.as_str().to_owned(), cluster.engine.to_string()];
+    let profile = cluster.engine.profile();
+    facts.extend((profile.server != profile.title).then(|| format!("runs {}", profile.server)));
     facts.extend(cluster.master_name().map(|name| format!("user {name}")));
     facts.extend(Login::of(cluster).database.map(|database| format!("database {database}")));
     facts.extend(cluster.auto_pause_seconds.map(|seconds| format!("pauses after {seconds} s")));

@@ -9,11 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ipc::sys::{sleep, uptime};
 use mywire::sql::tokens;
 
-use super::{peers, positions};
 use crate::descriptors::{self, Client, Kind};
-use crate::server::commands;
-use crate::server::symbols::Session;
-use crate::server::variables::is_in_transaction;
 use crate::shim::Shim;
 use crate::support::spawn;
 
@@ -30,12 +26,21 @@ thread_local! {
     static CLIENT: Cell<c_int> = const { Cell::new(-1) };
 }
 
-pub(super) fn start(shim: &'static Shim) {
+/// What decides whether a session may be closed.
+#[derive(Clone, Copy)]
+pub struct State {
+    pub is_in_transaction: bool,
+    /// Its transactions keep their first snapshot.
+    pub repeats_reads: bool,
+    pub has_locked_tables: bool,
+}
+
+/// `at_each_look` is the server's own regular work.
+pub fn start(shim: &'static Shim, at_each_look: fn(&Shim)) {
     spawn(move || {
         loop {
             sleep(LOOK_EVERY_MS);
-            positions::guard_status(shim);
-            peers::count_ids(shim);
+            at_each_look(shim);
             if shim.board.closes_unused.load(Relaxed) {
                 let idle_ms =
                     if shim.board.closes_idle.load(Relaxed) { IDLE_MS } else { UNUSED_MS };
@@ -57,38 +62,38 @@ pub fn on_read(fd: c_int) {
     CLIENT.set(fd);
 }
 
-pub(super) fn has_client() -> bool {
+pub fn has_client() -> bool {
     CLIENT.get() >= 0
 }
 
-pub(super) fn begin_statement() {
+pub fn begin_statement() {
     if let Some(client) = client() {
         client.idle_since.store(BUSY, Relaxed);
     }
 }
 
-pub(super) fn end_statement(session: Session) {
+/// `BEGIN` takes no snapshot, unless it asks for one.
+pub fn note_statement(is_begin: bool, text: &[u8]) {
     if let Some(client) = client() {
-        let has_only_begun = commands::BEGIN.contains(&session.command())
-            && !tokens(session.statement()).any(|token| token.is("SNAPSHOT"));
+        let has_only_begun = is_begin && !tokens(text).any(|token| token.is("SNAPSHOT"));
         client.has_only_begun.store(has_only_begun, Relaxed);
     }
 }
 
 /// A failed ping makes a pool reconnect without an error.
-pub fn before_reply(shim: &Shim, fd: c_int) {
-    let is_ping = |session: Session| session.is_answering_ping() && is_free(session);
-    if shim.board.closes_unused.load(Relaxed) && Session::current().is_some_and(is_ping) {
-        close(fd);
+pub fn on_ping(shim: &Shim, state: State) {
+    let is_free = !state.is_in_transaction && !state.has_locked_tables;
+    if is_free && shim.board.closes_unused.load(Relaxed) {
+        close(CLIENT.get());
     }
 }
 
-pub(super) fn end_command(shim: &Shim, session: Session) {
+pub fn end_command(shim: &Shim, state: State) {
     let Some(client) = client() else { return };
-    let in_transaction = is_in_transaction(session);
+    let in_transaction = state.is_in_transaction;
     let has_snapshot =
-        in_transaction && session.repeats_reads() && !client.has_only_begun.load(Relaxed);
-    if has_snapshot || session.has_locked_tables() {
+        in_transaction && state.repeats_reads && !client.has_only_begun.load(Relaxed);
+    if has_snapshot || state.has_locked_tables {
         return;
     }
     client.is_in_transaction.store(in_transaction, Relaxed);
@@ -97,10 +102,6 @@ pub(super) fn end_command(shim: &Shim, session: Session) {
     if closes.load(Relaxed) {
         close(CLIENT.get());
     }
-}
-
-fn is_free(session: Session) -> bool {
-    !is_in_transaction(session) && !session.has_locked_tables()
 }
 
 fn client() -> Option<Arc<Client>> {

@@ -1,0 +1,93 @@
+//! Tells a writer's daemon of the changes that the binary log does not have, after which replicas must move (`mysql` M11).
+//!
+//! MySQL commits DDL and XA together with their entries in the binary log, so a replica may start in the middle of those.
+
+use std::cell::Cell;
+
+use mysql_seam::Note;
+
+use super::session::{Session, is_among};
+use crate::shim::{self, Shim};
+
+const NEVER_LOGGED: &str = "install_plugin uninstall_plugin install_component uninstall_component create_server \
+    alter_server drop_server create_resource_group alter_resource_group drop_resource_group";
+/// The kinds that change no table themselves, besides those whose names begin with `show`. The statements of the routines
+/// that they call are seen one by one.
+const READING: &str = "select do call set_option set_role change_db begin commit rollback savepoint rollback_to_savepoint \
+    release_savepoint lock_tables unlock_tables lock_instance unlock_instance prepare execute deallocate_prepare ha_open \
+    ha_read ha_close check checksum kill flush help empty_query signal resignal get_diagnostics explain_other xa_start \
+    xa_end xa_recover purge purge_before reset slave_start slave_stop change_master change_replication_filter shutdown";
+
+#[derive(Default)]
+struct Notes {
+    /// The daemon was told that this thread's command makes such a change.
+    is_open: Cell<bool>,
+    /// The session's transaction has one. Any of its commands may commit that.
+    is_pending: Cell<bool>,
+}
+
+/// The thread of a scheduled event has no commands.
+impl Drop for Notes {
+    fn drop(&mut self) {
+        if let Some(shim) = shim::get() {
+            self.close(shim);
+        }
+    }
+}
+
+thread_local! {
+    static NOTES: Notes = Notes::default();
+}
+
+impl Notes {
+    fn open(&self, shim: &Shim) {
+        if !self.is_open.replace(true) {
+            let mut sender = shim.stream.sender();
+            sender.note(Note::Begin(thread()));
+            sender.note(Note::Unlogged(thread()));
+        }
+    }
+
+    fn close(&self, shim: &Shim) {
+        if self.is_open.take() {
+            shim.stream.sender().note(Note::End(thread()));
+        }
+    }
+}
+
+fn thread() -> u64 {
+    // SAFETY: has no arguments.
+    unsafe { libc::pthread_self() }
+}
+
+/// The main thread runs statements only while the server starts, and the daemon counts that as one statement.
+fn is_starting_up() -> bool {
+    // SAFETY: neither has arguments.
+    unsafe { libc::gettid() == libc::getpid() }
+}
+
+pub fn kinds() -> impl Iterator<Item = &'static str> {
+    [NEVER_LOGGED, READING].into_iter()
+}
+
+pub fn begin_command(shim: &Shim) {
+    NOTES.with(|notes| {
+        if notes.is_pending.get() {
+            notes.open(shim);
+        }
+    });
+}
+
+pub fn begin_statement(shim: &Shim, session: Session, kind: &str) {
+    let may_write = || !kind.starts_with("show") && !is_among(READING, kind);
+    if (!session.is_logged() && may_write() || is_among(NEVER_LOGGED, kind)) && !is_starting_up() {
+        NOTES.with(|notes| notes.open(shim));
+    }
+}
+
+pub fn end_command(shim: &Shim, session: Session) {
+    NOTES.with(|notes| {
+        notes.is_pending.set(notes.is_open.get() && session.is_in_transaction());
+        notes.close(shim);
+    });
+}

@@ -1,0 +1,55 @@
+//! Calls of the virtual methods of either server's objects.
+
+use std::ffi::{CStr, c_uint};
+
+use super::symbols::required;
+use super::tables::read;
+use crate::support::fatal;
+
+/// In a class's table of virtual methods, the words before the first method.
+const HEAD_WORDS: usize = 2;
+
+/// The address that the objects of a class begin with.
+pub fn methods_of(class: &CStr) -> usize {
+    // SAFETY: only the address is used.
+    unsafe { required::<usize>(class) + HEAD_WORDS * size_of::<usize>() }
+}
+
+/// The place of a virtual method, which is the same in all related classes.
+#[derive(Clone, Copy)]
+pub struct Method(usize);
+
+impl Method {
+    pub fn find(class: &CStr, function: &CStr) -> Method {
+        const METHODS_MAX: usize = 256;
+        // SAFETY: only the function's address is used, and more of the server's constants follow the table.
+        let place = unsafe {
+            let (methods, function) = (methods_of(class), required::<usize>(function));
+            (0..METHODS_MAX).find(|place| read(methods, *place) == function)
+        };
+        Method(place.unwrap_or_else(|| {
+            fatal(&format!("this build of the server does not use {function:?}"))
+        }))
+    }
+
+    pub fn place(self) -> usize {
+        self.0
+    }
+
+    /// # Safety
+    /// The object is of a related class, and `T` is the method's type.
+    pub unsafe fn of<T: Copy>(self, object: usize) -> T {
+        // SAFETY: the caller's promise.
+        unsafe { std::mem::transmute_copy(&read(read(object, 0), self.0)) }
+    }
+}
+
+/// A value in a result set. A prepared statement's client reads it by the type of its column.
+pub enum Value<'a> {
+    Null,
+    Int(i64),
+    BigInt(i64),
+    /// With its decimals.
+    Double(f64, c_uint),
+    Text(&'a [u8]),
+}
