@@ -9,6 +9,8 @@ extern crate self as mywire;
 
 #[path = "../../crates/mysql/mysql/src/replica/binlog.rs"]
 mod binlog;
+#[path = "../../crates/mysql/mysql/src/replica/clock.rs"]
+mod clock;
 #[path = "../../crates/mysql/mysql/src/events.rs"]
 mod events;
 #[path = "../../crates/mysql/mysql-seam/src/refusal.rs"]
@@ -32,6 +34,7 @@ fuzz_target!(|bytes: &[u8]| {
         assert_eq!(pieces.map(|groups| groups.into_iter().flatten().collect()), whole);
         assert!(sql::statements(bytes).concat().len() <= bytes.len());
         statements::judge(bytes);
+        clock::Clock::default().renumber(1, &mut bytes.to_vec());
         let mut changes = events::Changes::default();
         bytes.split(|byte| *byte == 0xff).for_each(|event| _ = changes.add(event));
         assert!(changes.inexact.is_subset(&changes.tables));

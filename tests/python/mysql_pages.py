@@ -61,10 +61,14 @@ def main() -> None:
     root, report = (given.packages / "usr/lib/mysql-test").resolve(), given.report.resolve()
 
     chosen, counts = [], Counter[str]()
+    lists = [*root.glob("collections/disabled*.def"), *(root.glob("suite/*/t/disabled.def"))]
+    disabled = {name for file in lists for name in re.findall(r"^([\w.-]+)\s*:", file.read_text(), re.MULTILINE)}
     for test in sorted(test for suite in SUITES for test in root.glob(f"suite/{suite}/t/*.test")):
         name, text = f"{test.parents[1].name}.{test.stem}", text_of(test, root)
         reason = next((why for why, pattern in REFUSED.items() if re.search(pattern, text, re.IGNORECASE)), None)
-        if reason:
+        if name in disabled:
+            counts["disabled by MySQL"] += 1
+        elif reason:
             counts[f"left out for {reason}"] += 1
         elif re.search(given.word, name):
             chosen.append(name)

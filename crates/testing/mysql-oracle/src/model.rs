@@ -209,7 +209,7 @@ impl Model {
         let (checkpoint, file) = newest.ok_or_else(|| unsupported("a start without a log"))?;
         let first_lsn = u64::from_be_bytes(*file[8..].first_chunk().expect("it has a header"));
         let blocks = file[HEADER_BYTES..].chunks(BLOCK_BYTES);
-        let mut tail = Tail::new(checkpoint);
+        let (mut tail, mut end) = (Tail::new(checkpoint), checkpoint);
         self.volume.lsn = self.volume.lsn.max(checkpoint.lsn());
         for block in blocks.skip((checkpoint.lsn() - first_lsn) as usize / BLOCK_BYTES) {
             let mut extended = tail.clone();
@@ -219,12 +219,13 @@ impl Model {
                 return Err(unsupported("a recovery from the server's own log"));
             }
             Mtrs::new(accepted.start, &accepted.bytes).try_for_each(|mtr| self.apply(mtr?))?;
-            tail = extended;
+            (tail, end) = (extended, accepted.start.plus(accepted.bytes.len()));
             if is_blank(block) {
                 break;
             }
         }
-        Ok(tail)
+        // The server writes over a mini-transaction that a crash has cut short.
+        Ok(Tail::new(end))
     }
 
     fn apply(&mut self, mtr: Mtr<'_>) -> Result<(), Error> {

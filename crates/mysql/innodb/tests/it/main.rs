@@ -1,4 +1,5 @@
 //! The crate's tests: against a real server, and on generated input.
 
 mod generated;
+mod mysql;
 mod server;
