@@ -17,7 +17,7 @@ run = $(CARGO) build --profile $(PROFILE) --locked --workspace --features sixfol
 
 .PHONY: help
 help:
-	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18 ENGINE=mysql ARGS='--port 6000')"
+	@echo "make run             Start a local cluster in $(DIR) (DIR=... PG=18, or ENGINE=mysql VERSION=8.4; ARGS='--port 6000')"
 	@echo "make build           Build the binary and the preload libraries into target/release"
 	@echo "make shipped         Build them into target/shipped, with the management code optimised too"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
@@ -30,6 +30,7 @@ help:
 	@echo "make test-full       Run all cases, seeds and suites, or resume that (PARTS=N, ONLY='WORD !WORD')"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
+	@echo "make test-mysql-pages Compare MySQL's page writes with the pages built from its redo (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
 	@echo "make test-upgrade    Test upgrades from the releases, built from git history (RELEASES=0.4.0 for one)"
@@ -61,8 +62,10 @@ shipped soak bench bench-reboot: export CARGO_PROFILE_SHIPPED_DEBUG = false
 shipped:
 	$(CARGO) build --profile shipped --locked
 
-run: install $(if $(filter mysql mariadb,$(ENGINE)),install-mysql) build
-	tools/run --for-use "$(TARGET_DIR)/release/sixfold" dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) $(ARGS)
+MYSQL_SERVER := $(if $(filter 8.4 9.7,$(VERSION)),mysql-$(VERSION),$(if $(filter 11.8,$(VERSION)),mariadb-11.8,mysql))
+run: install $(if $(filter mysql mariadb,$(ENGINE)),install-$(MYSQL_SERVER)) build
+	tools/run --for-use "$(TARGET_DIR)/release/sixfold" dev up --dir "$(DIR)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(PG),--pg-version $(PG)) \
+	  $(if $(VERSION),--engine-version $(VERSION)) $(ARGS)
 
 deb: shipped
 	deploy/build-deb "$(TARGET_DIR)/shipped" target/deb
@@ -139,7 +142,7 @@ test-instructions: install-ci
 
 # Other projects' own test suites
 
-.PHONY: test-postgres test-mariadb test-drivers
+.PHONY: test-postgres test-mariadb test-mysql-pages test-drivers
 MARIADB_SUITE = tools/run $(VENV)/python tests/python/mariadb_suite.py --sixfold target/release/sixfold
 
 test-postgres: install install-bzip2 $(if $(filter-out 15,$(PG)),install-bison install-flex) build
@@ -151,6 +154,13 @@ test-mariadb: install install-mysql build
 	  --server "$$(tools/run printenv SIXFOLD_MARIADBD || echo /usr/sbin/mariadbd)" $(ARGS)
 	$(MARIADB_SUITE) --packages target/tools/mariadb-test-11.8 --report target/mariadb-suite-11.8.txt \
 	  --server "$$(tools/run printenv SIXFOLD_MARIADBD_11_8)" $(ARGS)
+
+test-mysql-pages: install
+	@tools/install venv mysql-8.4 mysql-9.7 mysql-test-9.7
+	$(BUILD_TESTS)
+	tools/run $(CARGO) test $(ONE_BUILD) $(SUITES) --test mysql_oracle_it -- --ignored --nocapture
+	tools/run $(VENV)/python tests/python/mysql_pages.py --packages target/tools/mysql-test-9.7 \
+	  --oracle "$(TARGET_DIR)/release/libsixfold_mysql_oracle.so" --report target/mysql-pages.txt $(ARGS)
 
 test-drivers: install install-venv install-drivers
 	$(BUILD_TESTS)
@@ -221,7 +231,7 @@ lint-monitoring: install-promtool install-venv
 lint-python: install-venv
 	$(VENV)/ruff check --no-cache tests/python
 	$(VENV)/ruff format --no-cache --check tests/python
-	$(MYPY) tests/python/pin_api.py tests/python/network_policies.py
+	$(MYPY) tests/python/pin_api.py tests/python/network_policies.py tests/python/mysql_pages.py
 
 lint-drivers: install-venv
 	$(MYPY) tests/python/forwarding_suites.py

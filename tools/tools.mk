@@ -12,7 +12,7 @@ endif
 endif
 
 # Root installs a server that will have a user's data where it outlasts `make clean`. Benchmarks compare with installed servers.
-FOR_USE := $(if $(filter run bench install install-pg% install-mysql install-mariadb-11.8,$(MAKECMDGOALS)),--for-use)
+FOR_USE := $(if $(filter run bench install install-pg% install-mysql install-mysql-8.4 install-mysql-9.7 install-mariadb-11.8,$(MAKECMDGOALS)),--for-use)
 
 install:
 	@tools/install $(FOR_USE) compiler $(SERVER)
@@ -32,6 +32,8 @@ TOOLS_jdbc := java jdbc
 TOOLS_kubernetes := k8s ip openssl curl etcd nft
 TOOLS_mariadb-11.8 := $(FOR_USE) mariadb-11.8
 TOOLS_mysql := $(FOR_USE) mariadb
+TOOLS_mysql-8.4 := $(FOR_USE) mysql-8.4
+TOOLS_mysql-9.7 := $(FOR_USE) mysql-9.7
 TOOLS_pg16 := $(FOR_USE) pg16
 TOOLS_pg17 := $(FOR_USE) pg17
 TOOLS_pg18 := $(FOR_USE) pg18
