@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use backup::restore::Report;
 use engine::migration::{Export, ImportSource, Migration, PageHook};
-use mysql::programs::{of_series, supported};
+use mysql::programs::{all_series, of_series, supported};
 use registry::{EngineVersion, Parameters};
 
 use crate::import::Source;
@@ -56,9 +56,9 @@ impl Migration for Migrator {
     fn check_upgrade(&self, from: &EngineVersion, to: &EngineVersion) -> Result<()> {
         let (from, to) = (&from.version, &to.version);
         ensure!(
-            [from, to]
-                .iter()
-                .all(|version| innodb::Flavor::of_version(version) == innodb::Flavor::Mariadb),
+            !all_series()
+                .any(|series| (series == from || series == to)
+                    && !supported().any(|own| own == series)),
             "only MariaDB can be upgraded, and only to MariaDB; from {from} to {to}, load a dump into a new cluster"
         );
         of_series(to)?.tool("mariadb-check")?;

@@ -57,40 +57,53 @@ const REDEFINED: [&str; 10] = [
     "ALTER s SET DEFAULT '🎉'",
 ];
 
-struct Import<'a> {
-    cluster: &'a Cluster,
-    source: u16,
+pub(super) struct Import<'a> {
+    pub cluster: &'a Cluster,
+    pub source: u16,
+    /// The user and the password in the source's URL.
+    pub account: &'a str,
     work_dir: &'a Path,
     log: PathBuf,
     follower: Option<Child>,
 }
 
-impl Import<'_> {
-    fn command(&self, flags: &[&str]) -> Command {
+impl<'a> Import<'a> {
+    pub fn new(cluster: &'a Cluster, source: u16, work_dir: &'a Path) -> Import<'a> {
+        Import {
+            cluster,
+            source,
+            account: "root",
+            work_dir,
+            log: work_dir.join("log"),
+            follower: None,
+        }
+    }
+
+    pub fn command(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(sixfold_binary());
         command.args([
             "import",
             "--replace",
             "--from",
-            &format!("mysql://root@127.0.0.1:{}", self.source),
+            &format!("mysql://{}@127.0.0.1:{}", self.account, self.source),
         ]);
         command.args(flags).arg("--dir").arg(self.cluster.data_dir()).envs([NO_SPARE_TIME]);
         command.arg("--work-dir").arg(self.work_dir);
         command
     }
 
-    fn start(&mut self, flags: &[&str]) -> Result<()> {
+    pub fn start(&mut self, flags: &[&str]) -> Result<()> {
         let log = File::create(&self.log)?;
         self.follower = Some(self.command(flags).stdout(Stdio::null()).stderr(log).spawn()?);
         Ok(())
     }
 
-    fn follow(&mut self) -> Result<()> {
+    pub fn follow(&mut self) -> Result<()> {
         self.start(&[])?;
         self.wait_for("following the source")
     }
 
-    fn interrupt(&mut self) -> Result<()> {
+    pub fn interrupt(&mut self) -> Result<()> {
         let follower = self.follower.as_mut().context("no follower")?;
         signal(follower.id(), libc::SIGINT);
         wait_for_exit(follower, Duration::from_secs(60))?;
@@ -99,7 +112,7 @@ impl Import<'_> {
     }
 
     /// A session on the server into which the import copies.
-    fn connect_to_copy(&self) -> Result<mywire::Client<UnixStream>> {
+    pub fn connect_to_copy(&self) -> Result<mywire::Client<UnixStream>> {
         let open = |entry: std::fs::DirEntry| {
             UnixStream::connect(entry.path().join("run/admin.sock")).ok()
         };
@@ -107,7 +120,7 @@ impl Import<'_> {
         Ok(mywire::Client::login(socket.context("no copy is running")?, "sixfold", "")?)
     }
 
-    fn wait_for(&mut self, words: &str) -> Result<()> {
+    pub fn wait_for(&mut self, words: &str) -> Result<()> {
         let said = eventually(|| {
             let said = std::fs::read_to_string(&self.log)?;
             let has_ended = self.follower.as_mut().context("no follower")?.try_wait()?.is_some();
@@ -119,7 +132,7 @@ impl Import<'_> {
     }
 
     /// Returns the field `comparison`, or the error.
-    fn cut_over(&mut self, flags: &[&str]) -> Result<Value> {
+    pub fn cut_over(&mut self, flags: &[&str]) -> Result<Value> {
         let output = self.command(&[&["--cutover", "--json"], flags].concat()).output()?;
         let follower = std::fs::read_to_string(&self.log).unwrap_or_default();
         ensure!(
@@ -358,14 +371,7 @@ fn with_import(
     open_to_everyone(dir.path())?;
     let stock = Stock::create_with(Path::new(&program), &dir.path().join("source"))?;
     connect(stock.port)?.query("SET GLOBAL binlog_format = ROW, GLOBAL time_zone = '+09:00'")?;
-    let mut import = Import {
-        cluster: &cluster,
-        source: stock.port,
-        work_dir: dir.path(),
-        log: dir.path().join("log"),
-        follower: None,
-    };
-    test(&mut import)
+    test(&mut Import::new(&cluster, stock.port, dir.path()))
 }
 
 pub(super) fn check(series: (&str, &str), count: u64) -> Result<()> {

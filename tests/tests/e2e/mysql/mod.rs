@@ -4,6 +4,8 @@ mod damaged_files;
 #[cfg(feature = "suites")]
 mod differential;
 #[cfg(feature = "suites")]
+mod from_mysql;
+#[cfg(feature = "suites")]
 mod full;
 mod generated;
 #[cfg(feature = "suites")]

@@ -2,21 +2,22 @@
 //! of UTF-8, but `DEFAULT()` gives the real value.
 
 use anyhow::Result;
-use mysql::compare::{Sql, TableName, fields, quoted};
+use mysql::compare::{TableName, fields, quoted};
 use mywire::{identifier, quote};
 
-use super::tables;
+use super::dialect::Dialect;
+use super::tables::Session;
 
 /// The columns of a view have defaults too.
 const IN_TABLE: &str = "(table_schema, table_name) NOT IN \
     (SELECT table_schema, table_name FROM information_schema.views)";
 
 /// A query for the users' columns that can hold such a character.
-fn wide_columns() -> String {
+fn wide_columns(dialect: &Dialect) -> String {
     format!(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns \
          WHERE {} AND character_set_name RLIKE 'mb4|utf16|utf32'",
-        tables::is_users()
+        dialect.is_users()
     )
 }
 
@@ -29,11 +30,15 @@ struct Doubtful {
     value: Option<String>,
 }
 
-fn doubtful(source: &mut dyn Sql, condition: &str) -> Result<Vec<Doubtful>> {
+fn doubtful(source: &mut dyn Session, condition: &str) -> Result<Vec<Doubtful>> {
+    let dialect = source.dialect();
+    if !dialect.loading.hides_wide_defaults {
+        return Ok(Vec::new());
+    }
     let found = source.rows(&format!(
         "{} AND data_type LIKE '%char' AND column_default LIKE '''%?%' AND {condition} \
          ORDER BY ordinal_position",
-        wide_columns()
+        wide_columns(dialect)
     ))?;
     let mut all = Vec::new();
     for row in found {
@@ -55,7 +60,11 @@ fn in_this_table((database, table): &TableName) -> String {
 }
 
 /// Whether a table's question marks stand for the same characters on both servers, as far as they tell.
-pub(super) fn agree(source: &mut dyn Sql, local: &mut dyn Sql, table: &TableName) -> Result<bool> {
+pub(super) fn agree(
+    source: &mut dyn Session,
+    local: &mut dyn Session,
+    table: &TableName,
+) -> Result<bool> {
     let condition = in_this_table(table);
     let theirs = doubtful(source, &condition)?;
     Ok(theirs.is_empty() || theirs == doubtful(local, &condition)?)
@@ -63,7 +72,7 @@ pub(super) fn agree(source: &mut dyn Sql, local: &mut dyn Sql, table: &TableName
 
 /// Gives the copy of one table, or of all, the source's defaults.
 pub(super) fn restore(
-    source: &mut dyn Sql,
+    source: &mut dyn Session,
     only: Option<&TableName>,
     load: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
@@ -81,13 +90,12 @@ pub(super) fn restore(
 }
 
 /// The columns in whose default or members a question mark may stand for another character, even after [`restore`].
-pub(super) fn unknown(source: &mut dyn Sql) -> Result<Vec<String>> {
+pub(super) fn unknown(source: &mut dyn Session) -> Result<Vec<String>> {
     let unread = doubtful(source, IN_TABLE)?.into_iter().filter(|found| found.value.is_none());
     let mut names: Vec<_> =
         unread.map(|found| format!("{}.{}", quoted(&found.table), found.column)).collect();
-    for row in
-        source.rows(&format!("{} AND column_type LIKE '%?%' AND {IN_TABLE}", wide_columns()))?
-    {
+    let wide = wide_columns(source.dialect());
+    for row in source.rows(&format!("{wide} AND column_type LIKE '%?%' AND {IN_TABLE}"))? {
         let [database, table, column] = fields(row)?;
         names.push(format!("{}.{}", quoted(&(database, table)), identifier(&column)));
     }

@@ -11,25 +11,31 @@ use mywire::{identifier, quote};
 
 use super::remote::Remote;
 use super::rows::Load;
-use super::tables;
+use super::tables::{self, Session as _};
 
 /// With `NO_DIR_IN_CREATE` the server ignores `DATA DIRECTORY`. Defaults of timestamps are read in UTC too.
 const BEFORE_DEFINING: &str = "SET NAMES utf8mb4, time_zone = '+00:00', foreign_key_checks = 0, \
     sql_mode = 'NO_DIR_IN_CREATE,NO_AUTO_VALUE_ON_ZERO';";
 
 /// The first fields of `SHOW CREATE` for an object, in the bytes that the server has stored.
-fn show_create<const N: usize>(source: &mut Remote, object: &str) -> Result<[Vec<u8>; N]> {
+pub(super) fn show_create<const N: usize>(
+    source: &mut Remote,
+    object: &str,
+) -> Result<[Vec<u8>; N]> {
     let cannot = || format!("cannot read the definition of {object}");
     let mut row = source.raw_row(&format!("SHOW CREATE {object}")).with_context(cannot)?;
     row.truncate(N);
     row.try_into().ok().with_context(cannot)
 }
 
-fn literal(bytes: &[u8]) -> String {
+pub(super) fn literal(bytes: &[u8]) -> String {
     quote(&String::from_utf8_lossy(bytes))
 }
 
 pub(super) fn database(source: &mut Remote, name: &str, load: Load<'_>) -> Result<()> {
+    if name == "mysql" && !source.dialect().loading.creates_own_database {
+        return Ok(());
+    }
     let [_, create] = show_create(source, &format!("DATABASE IF NOT EXISTS {}", identifier(name)))?;
     load(&[BEFORE_DEFINING.as_bytes(), &create, b";"].concat())
 }
@@ -44,13 +50,14 @@ pub(super) fn databases(source: &mut Remote, load: Load<'_>) -> Result<()> {
 pub(super) fn table(source: &mut Remote, name: &TableName, load: Load<'_>) -> Result<()> {
     let (database, name) = (identifier(&name.0), quoted(name));
     let [_, create] = show_create(source, &format!("TABLE {name}"))?;
-    let lines: Vec<_> = create.split(|byte| *byte == b'\n').map(without_compression).collect();
+    let lines: Vec<_> =
+        create.split(|byte| *byte == b'\n').map(source.dialect().loading.definition_line).collect();
     let before = format!("{BEFORE_DEFINING} USE {database}; DROP TABLE IF EXISTS {name};\n");
     load(&[before.as_bytes(), &lines.join(&b'\n'), b";"].concat())
 }
 
 /// Takes compression out of the line with a table's options.
-fn without_compression(line: &[u8]) -> Vec<u8> {
+pub(super) fn without_compression(line: &[u8]) -> Vec<u8> {
     if !line.starts_with(b") ENGINE=") {
         return line.to_vec();
     }
@@ -63,26 +70,34 @@ fn without_compression(line: &[u8]) -> Vec<u8> {
         .concat()
 }
 
-/// The settings under which a view or a trigger was written.
-struct Written {
-    sql_mode: Vec<u8>,
-    charset: Vec<u8>,
-    collation: Vec<u8>,
+/// The settings under which a view or a stored program was written.
+pub(super) struct Written {
+    pub sql_mode: Vec<u8>,
+    pub charset: Vec<u8>,
+    pub collation: Vec<u8>,
+    /// For an event, the assignments of its zone and its time, each after a comma.
+    pub clock: String,
 }
 
 /// Loads a statement that may contain semicolons, and is in the character set of its author's session.
 fn load_as(written: &Written, database: &str, statement: &[u8], load: Load<'_>) -> Result<()> {
     let before = format!(
-        "{BEFORE_DEFINING} USE {}; SET sql_mode = {}, character_set_client = {}, collation_connection = {};\n\
+        "{BEFORE_DEFINING} USE {}; SET sql_mode = {}, character_set_client = {}, collation_connection = {}{};\n\
          DELIMITER ;;\n",
         identifier(database),
         literal(&written.sql_mode),
         literal(&written.charset),
-        literal(&written.collation)
+        literal(&written.collation),
+        written.clock
     );
     load(
-        &[before.as_bytes(), statement, b"\n;;\nDELIMITER ;\n", BEFORE_DEFINING.as_bytes()]
-            .concat(),
+        &[
+            before.as_bytes(),
+            statement,
+            b"\n;;\nDELIMITER ;\nSET timestamp = DEFAULT;",
+            BEFORE_DEFINING.as_bytes(),
+        ]
+        .concat(),
     )
 }
 
@@ -94,7 +109,7 @@ pub(super) fn views(source: &mut Remote, load: Load<'_>) -> Result<()> {
     let (mut queries, mut statements) = (Vec::new(), HashMap::new());
     for row in source.rows(&format!(
         "SELECT table_schema, table_name, view_definition FROM information_schema.views WHERE {}",
-        tables::is_users()
+        source.dialect().is_users()
     ))? {
         let [database, view, stored] = fields(row)?;
         let name = (database, view);
@@ -102,7 +117,10 @@ pub(super) fn views(source: &mut Remote, load: Load<'_>) -> Result<()> {
             show_create(source, &format!("VIEW {}", quoted(&name)))?;
         // The stored text may lack the backquotes, and the other one may not be UTF-8.
         queries.push((name.clone(), format!("{stored} {}", String::from_utf8_lossy(&create))));
-        statements.insert(name, (Written { sql_mode: Vec::new(), charset, collation }, create));
+        statements.insert(
+            name,
+            (Written { sql_mode: Vec::new(), charset, collation, clock: String::new() }, create),
+        );
     }
     let ordered = in_order_of_use(&queries);
     for name in &ordered {
@@ -165,33 +183,53 @@ pub(super) fn triggers(
     only: Option<&TableName>,
     load: Load<'_>,
 ) -> Result<()> {
-    let condition =
-        only.map_or(tables::is_copied_database("trigger_schema"), |(database, table)| {
+    let condition = only.map_or(
+        source.dialect().is_users_in("trigger_schema", "event_object_table"),
+        |(database, table)| {
             format!(
                 "event_object_schema = {} AND event_object_table = {}",
                 quote(database),
                 quote(table)
             )
-        });
+        },
+    );
     for row in source.rows(&format!(
-        "SELECT trigger_schema, trigger_name, default_collation_name FROM information_schema.triggers \
-         JOIN information_schema.schemata ON BINARY schema_name = trigger_schema WHERE {condition} ORDER BY action_order"
+        "SELECT trigger_schema, trigger_name FROM information_schema.triggers WHERE {condition} ORDER BY action_order"
     ))? {
-        let [database, trigger, collation_now] = fields(row)?;
+        let [database, trigger] = fields(row)?;
         let object = format!("TRIGGER {}.{}", identifier(&database), identifier(&trigger));
         let [_, sql_mode, create, charset, collation, collation_then] = show_create(source, &object)?;
-        // A trigger's variables keep the collation that its database had when it was created.
-        let has_changed = collation_then != collation_now.as_bytes();
-        let collate = |collation: &[u8]| {
-            format!("SET NAMES utf8mb4; ALTER DATABASE {} COLLATE {};", identifier(&database), literal(collation))
-        };
-        if has_changed {
-            load(collate(&collation_then).as_bytes())?;
-        }
-        load_as(&Written { sql_mode, charset, collation }, &database, &create, load)?;
-        if has_changed {
-            load(collate(collation_now.as_bytes()).as_bytes())?;
-        }
+        let written = Written { sql_mode, charset, collation, clock: String::new() };
+        load_program(source, (&database, &collation_then), (&written, &create), load)?;
+    }
+    Ok(())
+}
+
+/// A stored program's variables keep the collation that its database had when it was created.
+pub(super) fn load_program(
+    source: &mut Remote,
+    (database, collation_then): (&str, &[u8]),
+    (written, statement): (&Written, &[u8]),
+    load: Load<'_>,
+) -> Result<()> {
+    let collation_now = source.value(&format!(
+        "default_collation_name FROM information_schema.schemata WHERE schema_name = {0} AND BINARY schema_name = {0}",
+        quote(database)
+    ))?;
+    let has_changed = collation_then != collation_now.as_bytes();
+    let collate = |collation: &[u8]| {
+        format!(
+            "SET NAMES utf8mb4; ALTER DATABASE {} COLLATE {};",
+            identifier(database),
+            literal(collation)
+        )
+    };
+    if has_changed {
+        load(collate(collation_then).as_bytes())?;
+    }
+    load_as(written, database, statement, load)?;
+    if has_changed {
+        load(collate(collation_now.as_bytes()).as_bytes())?;
     }
     Ok(())
 }

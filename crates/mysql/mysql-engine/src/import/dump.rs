@@ -1,5 +1,5 @@
 //! The copy: the tables' definitions, then the rows of all tables as of one snapshot, then views and triggers. Accounts,
-//! routines and events are rows of system tables.
+//! routines and events are rows of system tables, or come after the rows.
 
 use std::cell::Cell;
 use std::io::{Read as _, Write as _};
@@ -7,18 +7,22 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use mysql::compare::{Chunk, Table, TableName, quoted};
 use mysql::programs::Programs;
-use mywire::quote;
 
+use super::gate::{self, Busy};
+use super::local::connect_to_copy;
 use super::remote::{Address, Remote, Running, Wait, patiently, timed_pipe};
-use super::rows::{self, BEFORE_LOADING, Load};
-use super::tables::{self, NOT_INNODB};
-use super::{checks, connect_to_copy, defaults, definitions, settings};
+use super::rows::{self, Load};
+use super::tables::{self, NOT_INNODB, Session as _};
+use super::{defaults, definitions, dialect, settings};
 
 const ACCOUNT: &str = "sixfold_import";
+/// How long the copy tries to lock all tables.
+const LOCKED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A client that runs SQL on the instance, without logging it.
 pub(super) struct Loader<'a> {
@@ -30,13 +34,11 @@ pub(super) struct Loader<'a> {
 impl<'a> Loader<'a> {
     /// It has an account until [`drop_account`]. `wait` is also called after each line.
     pub fn start(programs: &Programs, dir: &Path, wait: Wait<'a>) -> Result<Loader<'a>> {
-        let mut client = local_client(programs, "mariadb", dir)?;
-        client.args([
-            "--binary-mode",
-            "--comments",
-            "--max-allowed-packet=1G",
-            "--skip-print-query-on-error",
-        ]);
+        let clients = &dialect::of_version(programs.series()).clients;
+        let mut client = local_client(programs, clients.sql, dir)?;
+        client
+            .args(["--binary-mode", "--comments", "--max-allowed-packet=1G"])
+            .args(clients.loading);
         client.arg("--init-command=SET sql_log_bin = 0, innodb_strict_mode = 0");
         let (input, theirs) = timed_pipe()?;
         Ok(Loader { client: Running::start(client, theirs, Stdio::null())?, input, wait })
@@ -71,7 +73,7 @@ pub(super) fn drop_account(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the source's GTID position at the snapshot.
+/// Returns the statements with which the copy follows the source from there.
 pub(super) fn copy(
     address: &Address,
     programs: &Programs,
@@ -81,7 +83,7 @@ pub(super) fn copy(
     let mut remote = Remote::connect(address, programs)?;
     check_time_zone(&mut remote, dir)?;
     let before = ddl_marks(&mut remote)?;
-    let (bytes, mut position) = (Cell::new(0), String::new());
+    let (bytes, mut follow, loading) = (Cell::new(0), String::new(), &remote.dialect().loading);
     let wait = || report(bytes.get());
     let load_with = |work: &mut dyn FnMut(Load<'_>) -> Result<()>| {
         let mut loader = Loader::start(programs, dir, &wait)?;
@@ -92,13 +94,12 @@ pub(super) fn copy(
         loader.finish()
     };
     load_with(&mut |load| {
+        (loading.before_tables)(&mut remote, dir, load)?;
         let filled = define_tables(&mut remote, load)?;
-        position = copy_rows((address, programs), &mut remote, &filled, load, &wait)?;
+        follow = copy_rows((address, programs), &mut remote, &filled, load, &wait)?;
         Ok(())
     })?;
-    if checks::series(&remote.value("VERSION()")?) != checks::series(programs.series()) {
-        upgrade(programs, dir)?;
-    }
+    (loading.after_rows)(&mut remote, programs, dir, &wait)?;
     // A new loader's account makes the server read all accounts, so that it knows the views' definers.
     load_with(&mut |load| {
         definitions::views(&mut remote, load)?;
@@ -108,7 +109,7 @@ pub(super) fn copy(
         ddl_marks(&mut remote)? == before,
         "definitions or accounts were changed during the copy; import again without DDL"
     );
-    drop_account(dir).map(|()| position)
+    drop_account(dir).map(|()| follow)
 }
 
 /// Creates the users' tables. Returns those of stopwords, which get rows first because a new full-text index reads them.
@@ -130,7 +131,7 @@ fn define_tables(source: &mut Remote, load: Load<'_>) -> Result<Vec<TableName>> 
     defaults::restore(source, None, load).map(|()| filled)
 }
 
-/// Copies all tables as of one snapshot, and returns its GTID position. Those in `filled` have older rows.
+/// Copies all tables as of one snapshot, and returns the statements that follow from there. Those in `filled` have older rows.
 ///
 /// A snapshot covers only InnoDB, so other tables are locked until they are copied. The system tables have a lock of their
 /// own, which ends first, because scheduled events wait for it. They are read into memory, so that this lock does not
@@ -147,13 +148,12 @@ fn copy_rows(
         tables::names(locker, NOT_INNODB)?,
         tables::names(locker, "engine = 'InnoDB'")?,
     );
-    let (mut reader, mut system_locker) =
-        (Remote::connect(address, programs)?, Remote::connect(address, programs)?);
-    locker.lock(&first, wait)?;
+    let mut reader = Remote::connect(address, programs)?;
+    let gated = if reader.has_exact_snapshots() { &[][..] } else { &later };
+    let mut system_locker = lock_all((address, programs), locker, (&first, gated), wait)?;
     system_locker.lock(&system, wait)?;
     let place = reader.snapshot()?;
-    let position =
-        reader.value(&format!("BINLOG_GTID_POS({}, {})", quote(&place.file), place.offset))?;
+    let follow = (reader.dialect().replication.follow)(address, &mut reader, &place)?;
     let mut lines = Vec::new();
     let keep = &mut |line: &[u8]| {
         lines.push(line.to_vec());
@@ -174,27 +174,39 @@ fn copy_rows(
         }
         locker.rows("UNLOCK TABLES")?;
     }
-    Ok(position)
+    Ok(follow)
+}
+
+/// Has `locker` lock the first tables, and returns a session that has closed the gate to the others.
+fn lock_all(
+    source: (&Address, &Programs),
+    locker: &mut Remote,
+    (first, gated): (&[TableName], &[TableName]),
+    wait: Wait<'_>,
+) -> Result<Remote> {
+    let begun = Instant::now();
+    loop {
+        locker.lock(first, wait)?;
+        match gate::close(source, gated, wait) {
+            Err(error) if error.is::<Busy>() && begun.elapsed() < LOCKED_WITHIN => {}
+            outcome => return outcome,
+        }
+        // The transaction that is in the way may wait for one of these.
+        locker.rows("UNLOCK TABLES")?;
+        let failed = Instant::now();
+        while failed.elapsed() < gate::RETRY_AFTER {
+            wait()?;
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
 }
 
 fn fill(reader: &mut Remote, name: &TableName, load: Load<'_>) -> Result<()> {
     let table = Table::describe(reader, name)?;
     let table = table.with_context(|| format!("{} was dropped during the copy", quoted(name)))?;
-    load(BEFORE_LOADING.as_bytes())?;
+    load(reader.dialect().loading.before_rows.as_bytes())?;
     rows::copy(reader, &table, &Chunk::default(), load)
-}
-
-/// Gives the system tables of an earlier series the copy's definitions.
-fn upgrade(programs: &Programs, dir: &Path) -> Result<()> {
-    let mut upgrade = local_client(programs, "mariadb-upgrade", dir)?;
-    let output =
-        upgrade.args(["--force", "--upgrade-system-tables"]).stdin(Stdio::null()).output()?;
-    ensure!(
-        output.status.success(),
-        "mariadb-upgrade failed: {}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(())
+        .with_context(|| format!("cannot copy {}", quoted(name)))
 }
 
 /// Creates one table again, with the rows of the source's snapshot and then its triggers.
@@ -208,17 +220,14 @@ pub(super) fn table(source: &mut Remote, name: &TableName, load: Load<'_>) -> Re
 
 /// Something that DDL on the source changes. Its counters for tables would include temporary ones.
 fn ddl_marks(remote: &mut Remote) -> Result<Vec<Vec<String>>> {
-    remote.rows(&format!(
-        "SELECT SUM(CRC32(CONCAT_WS(' ', table_schema, table_name, create_time))) {}; \
-         CHECKSUM TABLE mysql.global_priv, mysql.db; SHOW GLOBAL STATUS WHERE Variable_name RLIKE \
-         '^Com_(create|alter|drop|rename|grant|revoke)' AND Variable_name NOT RLIKE 'table|index|sequence'",
-        tables::from_user_tables()
-    ))
+    let dialect = remote.dialect();
+    remote.rows(&(dialect.source.ddl_marks)(&dialect.user_tables()))
 }
 
 /// A statement in the binary log names the zone `SYSTEM`, which here is this host's.
 fn check_time_zone(remote: &mut Remote, dir: &Path) -> Result<()> {
-    let times = "SET STATEMENT time_zone = 'SYSTEM' FOR SELECT CONCAT(FROM_UNIXTIME(1768000000), FROM_UNIXTIME(1784000000))";
+    let times = "SELECT CONCAT(CONVERT_TZ('2026-01-09 23:00:00', '+00:00', 'SYSTEM'), \
+        CONVERT_TZ('2026-07-14 03:00:00', '+00:00', 'SYSTEM'))";
     ensure!(
         remote.value("@@GLOBAL.binlog_format")? == "ROW"
             || connect_to_copy(dir)?.query(times)?.value() == Some(&remote.column(times)?.concat()),
@@ -228,13 +237,14 @@ fn check_time_zone(remote: &mut Remote, dir: &Path) -> Result<()> {
 }
 
 /// A client of the instance, with an account that is made for it.
-fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> {
-    let password = mysql::random_password()?;
-    let create = mysql::define_account(ACCOUNT, "localhost", &mywire::password_hash(&password));
+pub(super) fn local_client(programs: &Programs, tool: &str, dir: &Path) -> Result<Command> {
+    let (password, dialect) = (mysql::random_password()?, dialect::of_version(programs.series()));
+    let create = (dialect.loading.define_account)(ACCOUNT, &password);
     let grant = format!("GRANT ALL ON *.* TO {ACCOUNT}@localhost WITH GRANT OPTION");
     connect_to_copy(dir)?.query(&format!("SET sql_log_bin = 0; {create}; {grant}"))?;
     let mut command = programs.tool(tool)?;
-    command.args(["--no-defaults", "--skip-ssl", "--socket=run/mysqld.sock", "--user", ACCOUNT]);
+    command.arg("--no-defaults").args(dialect.clients.local);
+    command.args(["--socket=run/mysqld.sock", "--user", ACCOUNT]);
     command.current_dir(dir).env("MYSQL_PWD", password);
     Ok(command)
 }

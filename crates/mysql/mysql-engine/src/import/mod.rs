@@ -1,21 +1,25 @@
-//! Imports a running MariaDB: a copy into an instance on a scratch volume, which then replicates from it.
+//! Imports a running MariaDB or MySQL: a copy into an instance on a scratch volume, which then replicates from it.
 //!
-//! Reading order: `tables`, `remote`, `settings`, `defaults`, `checks`, `rows`, `definitions`, `dump`,
-//! `replication`, `compare`, here.
+//! Reading order: `dialect`, `tables`, `remote`, `local`, `gate`, `settings`, `defaults`, `checks`, `json`, `rows`,
+//! `definitions`, `dump`, `dictionary`, `replication`, `compare`, here.
 
 mod checks;
 mod compare;
 mod defaults;
 mod definitions;
+mod dialect;
+mod dictionary;
 mod dump;
+mod gate;
+mod json;
+mod local;
 mod remote;
 mod replication;
 mod rows;
 mod settings;
 mod tables;
 
-use std::cell::RefCell;
-use std::os::unix::net::UnixStream;
+use std::cell::{OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -23,11 +27,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use compare::{Comparer, Report, Turn};
 use engine::migration::{Compared, ImportSource, Inspection};
-use mysql::programs::{Programs, of_series, preferred};
-use mywire::quote;
+use local::connect_to_copy;
+use mysql::programs::{Programs, of_series};
 use registry::{EngineVersion, Parameters};
 use remote::{Address, Remote, check_idle};
 use replication::{Lasting, Status};
+use tables::Session as _;
 
 /// A source that commits nothing for so long counts as idle.
 const IDLE_FOR: Duration = Duration::from_millis(500);
@@ -39,7 +44,8 @@ const REVISIT_AFTER: Duration = Duration::from_secs(10);
 
 pub(crate) struct Source {
     address: Address,
-    programs: Programs,
+    /// Those whose clients reach it, once its server is known.
+    programs: OnceCell<Programs>,
     following: RefCell<Following>,
     cutover: RefCell<Option<Cutover>>,
 }
@@ -67,12 +73,26 @@ struct Cutover {
 
 impl Source {
     pub fn new(url: &str) -> Result<Source> {
-        let (following, cutover) = Default::default();
-        Ok(Source { address: Address::parse(url)?, programs: preferred()?, following, cutover })
+        let (programs, following, cutover) = Default::default();
+        Ok(Source { address: Address::parse(url)?, programs, following, cutover })
+    }
+
+    fn programs(&self) -> Result<Programs> {
+        if let Some(known) = self.programs.get() {
+            return Ok(known.clone());
+        }
+        let Some(release) = self.address.release() else {
+            // Any client can say why the source cannot be reached.
+            let [first, second] = dialect::ALL.map(|dialect| dialect.clients.programs);
+            return first().or_else(|error| second().ok().ok_or(error));
+        };
+        let programs = (dialect::of_source(&release)?.clients.programs)();
+        let programs = programs.with_context(|| format!("the source runs {release}"))?;
+        Ok(self.programs.get_or_init(|| programs).clone())
     }
 
     fn connect(&self) -> Result<Remote> {
-        Remote::connect(&self.address, &self.programs)
+        Remote::connect(&self.address, &self.programs()?)
     }
 
     fn comparer<'a>(
@@ -90,7 +110,7 @@ impl Source {
         let Some(mut turn) = Turn::take(dir)? else { return Ok(false) };
         let mut remote = following.remote.take().map_or_else(|| self.connect(), Ok)?;
         let revisits = following.last_work.is_none_or(|at| at.elapsed() > REVISIT_AFTER);
-        self.comparer((dir, &programs_of(dir)?), &mut remote, &mut turn, report)
+        self.comparer((dir, &connect_to_copy(dir)?.programs()?), &mut remote, &mut turn, report)
             .follow(revisits)?;
         (following.remote, following.state) = (Some(remote), turn.progress());
         following.repaired = turn.repaired();
@@ -110,7 +130,7 @@ impl Source {
         if let Some(cutover) = self.cutover.take() {
             return Ok(cutover);
         }
-        let (position, begun) = (remote.value("@@gtid_binlog_pos")?, Instant::now());
+        let (position, begun) = (remote.position()?, Instant::now());
         loop {
             check_idle(remote, &position)?;
             match Turn::take(dir)? {
@@ -119,16 +139,6 @@ impl Source {
             }
         }
     }
-}
-
-fn connect_to_copy(dir: &Path) -> Result<mywire::Client<UnixStream>> {
-    mysql::connect(dir).context("cannot reach the copy's server (run the import again)")
-}
-
-/// Those of the instance's series.
-fn programs_of(dir: &Path) -> Result<Programs> {
-    let series = connect_to_copy(dir)?.query("SELECT SUBSTRING_INDEX(VERSION(), '.', 2)")?;
-    of_series(series.value().unwrap_or_default())
 }
 
 impl ImportSource for Source {
@@ -141,8 +151,8 @@ impl ImportSource for Source {
         replaced: Option<&EngineVersion>,
         parameters: Option<&Parameters>,
     ) -> Result<Inspection> {
-        let found = checks::inspect(&mut self.connect()?, replaced, parameters)?;
-        self.address.check_plain_session(&self.programs).map(|()| found)
+        let found = checks::inspect((&self.address, &mut self.connect()?), replaced, parameters)?;
+        self.address.check_plain_session(&self.programs()?).map(|()| found)
     }
 
     fn configure(&self, command: &mut Command) -> Result<()> {
@@ -163,10 +173,11 @@ impl ImportSource for Source {
     }
 
     fn is_copied(&self, dir: &Path) -> Result<bool> {
-        let status = connect_to_copy(dir)?.query("SHOW SLAVE STATUS")?;
-        let Some((host, port)) = status.get("Master_Host").zip(status.get("Master_Port")) else {
+        let status = Status::read(dir)?;
+        let (host, port) = (status.get("Master_Host"), status.get("Master_Port"));
+        if host.is_empty() {
             return Ok(false);
-        };
+        }
         ensure!(
             host == self.address.tcp_host() && port == self.address.port.to_string(),
             "the unfinished import is from {host}, port {port}; give that, or delete it with --cancel"
@@ -180,12 +191,7 @@ impl ImportSource for Source {
         version: &EngineVersion,
         report: &dyn Fn(u64) -> Result<()>,
     ) -> Result<()> {
-        let position = dump::copy(&self.address, &of_series(&version.version)?, dir, report)?;
-        let master = self.address.as_master(self.connect()?.value("@@have_ssl")? == "YES");
-        let follow = format!(
-            "SET GLOBAL gtid_slave_pos = {}; CHANGE MASTER TO {master}; START SLAVE",
-            quote(&position)
-        );
+        let follow = dump::copy(&self.address, &of_series(&version.version)?, dir, report)?;
         connect_to_copy(dir)?.query(&follow).map(drop).context("cannot start replication")
     }
 
@@ -195,7 +201,7 @@ impl ImportSource for Source {
         let compares = following.next_round.is_some();
         if !compares {
             if let Some(_turn) = Turn::take(dir)? {
-                replication::pass_unknown_rollback(dir)?;
+                replication::pass_harmless_stop(&self.address, dir)?;
             }
             status = Status::of(dir)?.without_difference()?;
         }
@@ -232,15 +238,16 @@ impl ImportSource for Source {
         if following.next_round.is_none() {
             following.state = Some("waiting to compare the copy with it".to_owned());
         }
-        let has_work = match self.round(dir, following, report) {
+        let rest = match self.round(dir, following, report) {
             Err(error) if error.is::<Lasting>() => return Err(error),
             Err(error) => {
                 following.state = Some(format!("cannot compare yet: {error:#}"));
-                false
+                if error.is::<gate::Busy>() { gate::RETRY_AFTER } else { LONG_REST }
             }
-            Ok(has_work) => has_work,
+            Ok(true) => REST,
+            Ok(false) => LONG_REST,
         };
-        following.next_round = Some(Instant::now() + if has_work { REST } else { LONG_REST });
+        following.next_round = Some(Instant::now() + rest);
         Ok(())
     }
 
@@ -254,34 +261,31 @@ impl ImportSource for Source {
         let mut cutover =
             self.take_cutover(dir, &mut remote, &|| report("waiting for the running comparison"))?;
         let compared = self
-            .comparer((dir, &programs_of(dir)?), &mut remote, &mut cutover.turn, report)
+            .comparer(
+                (dir, &connect_to_copy(dir)?.programs()?),
+                &mut remote,
+                &mut cutover.turn,
+                report,
+            )
             .finish(is_full)?;
         self.cutover.replace(Some(cutover));
         Ok(Some(compared))
     }
 
     fn settle(&self, dir: &Path, wait: &dyn Fn() -> Result<()>) -> Result<String> {
-        let (mut remote, mut local) = (self.connect()?, connect_to_copy(dir)?);
+        let (mut remote, programs) = (self.connect()?, connect_to_copy(dir)?.programs()?);
         let cutover = self.take_cutover(dir, &mut remote, wait)?;
         let position = cutover.position.clone();
-        let reached = format!("SELECT MASTER_GTID_WAIT({}, 0)", quote(&position));
-        while local.query(&reached)?.value() != Some("0") || cutover.begun.elapsed() < IDLE_FOR {
+        let dialect = remote.dialect();
+        while !(dialect.replication.has_reached)(dir, &position)?
+            || cutover.begun.elapsed() < IDLE_FOR
+        {
             check_idle(&mut remote, &position)?;
-            replication::pass_unknown_rollback(dir)?;
+            replication::pass_harmless_stop(&self.address, dir)?;
             Status::of(dir)?.without_difference()?.check_connected(cutover.begun)?;
             wait()?;
         }
-        // Replication disables the events that it creates.
-        for event in remote.rows("SELECT status, db, name FROM mysql.event")? {
-            let [status, database, name] =
-                &event.iter().map(|value| quote(value)).collect::<Vec<_>>()[..]
-            else {
-                continue;
-            };
-            local.query(&format!(
-                "SET sql_log_bin = 0; UPDATE mysql.event SET status = {status}, created = created WHERE db = {database} AND name = {name}"
-            ))?;
-        }
+        (dialect.loading.before_cutover)(&mut remote, &programs, dir, wait)?;
         check_idle(&mut remote, &position)?;
         cutover.turn.clear(dir).and_then(|()| dump::drop_account(dir))?;
         self.cutover.replace(Some(cutover));

@@ -1,6 +1,7 @@
-//! The source server's address, and MariaDB's clients for it. They know its TLS and its login methods.
+//! The source server's address, and the stock clients for it. They know its TLS and its login methods.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -15,29 +16,16 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::tables::listed;
+use super::checks;
+use super::dialect::{self, Dialect};
+use super::tables::{Session, listed};
 
 const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
 pub(super) const STILL_WRITTEN: &str = "the source is still being written to; stop its clients or SET GLOBAL read_only = 1 there, and cut over again";
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const WAKE_EVERY: Duration = Duration::from_millis(200);
 /// Follows each answer. A number looks the same in every character set.
 const END: &str = "-3900000000000000000000000000000000000039";
-/// What every session needs. It is enough for [`RESET`] to run, whatever the source's settings are.
-const SESSION: &str = "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, sql_mode = '', time_zone = '+00:00', \
-    wait_timeout = 2000000, net_write_timeout = 86400, lock_wait_timeout = 60, max_statement_time = 0, \
-    sql_select_limit = 18446744073709551615, max_join_size = 18446744073709551615, sql_big_selects = 1, \
-    max_session_mem_used = 9223372036854775807, tmp_disk_table_size = 18446744073709551615, \
-    tmp_memory_table_size = 16777216, max_heap_table_size = 16777216, default_regex_flags = '', \
-    system_versioning_asof = DEFAULT; ROLLBACK AND NO CHAIN NO RELEASE; SET autocommit = 1";
-/// Gives all of a session's variables the defaults of the source's release, in place of what its global values and its
-/// `init_connect` have set. Those for logging and replication stay, and so does one that the account may not change.
-const RESET: &str = "BEGIN NOT ATOMIC FOR setting IN (SELECT variable_name AS name, \
-    IF(variable_type RLIKE 'INT|DOUBLE', default_value, QUOTE(default_value)) AS value \
-    FROM information_schema.system_variables WHERE variable_scope = 'SESSION' AND read_only = 'NO' \
-    AND NOT session_value <=> default_value AND variable_name NOT RLIKE \
-    '^(character_set_(client|connection|results)|collation_connection|log_|long_query|slow_|sql_log|binlog_|gtid_|server_id|wsrep_)') \
-    DO BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; \
-    EXECUTE IMMEDIATE CONCAT('SET SESSION ', setting.name, ' = ', setting.value); END; END FOR; END";
 
 /// It has no `Debug`, and no error quotes the URL, because of the password.
 pub(super) struct Address {
@@ -77,28 +65,54 @@ impl Address {
         Ok(Address { host, port, user, password: password.unwrap_or_default(), authority })
     }
 
+    /// The release that the server names in its greeting; `None` if it does not greet, which a client then explains.
+    pub fn release(&self) -> Option<String> {
+        const PROTOCOL: u8 = 10;
+        let mut addresses = (&*self.host, self.port).to_socket_addrs().ok()?;
+        let stream =
+            addresses.find_map(|at| TcpStream::connect_timeout(&at, CONNECT_WITHIN).ok())?;
+        stream.set_read_timeout(Some(CONNECT_WITHIN)).ok()?;
+        let (mut greeting, mut head, mut release) =
+            (BufReader::new(stream.take(256)), [0; 5], Vec::new());
+        greeting.read_exact(&mut head).ok().filter(|()| head[4] == PROTOCOL)?;
+        greeting.read_until(0, &mut release).ok()?;
+        Some(release.strip_suffix(&[0])?.escape_ascii().to_string())
+    }
+
+    pub fn password_bytes(&self) -> usize {
+        self.password.len()
+    }
+
+    /// The program that runs SQL.
+    fn sql_client(&self, programs: &Programs) -> Result<Command> {
+        let mut command =
+            self.client(programs, dialect::of_version(programs.series()).clients.sql)?;
+        command.args(["--default-character-set=utf8mb4", "--connect-timeout=10"]);
+        Ok(command)
+    }
+
     /// It uses TLS if the server offers that.
     pub fn client(&self, programs: &Programs, tool: &str) -> Result<Command> {
-        let mut command = programs.tool(tool)?;
-        command.args(["--no-defaults", "--protocol=tcp", "--ssl"]);
-        command.args((tool != "mariadb-binlog").then_some("--default-character-set=utf8mb4"));
+        let (mut command, dialect) = (programs.tool(tool)?, dialect::of_version(programs.series()));
+        command.arg("--no-defaults");
+        command.args((dialect.clients.remote)(programs, self.authority.is_some()));
+        command.arg("--protocol=tcp");
         command.args([
             format!("--host={}", self.host),
             format!("--port={}", self.port),
             format!("--user={}", self.user),
         ]);
-        command.arg(format!("--ssl-verify-server-cert={}", u8::from(self.authority.is_some())));
         command.args(self.authority.iter().map(|file| format!("--ssl-ca={file}")));
         command.env("MYSQL_PWD", &self.password);
         Ok(command)
     }
 
-    /// The copy's replication and `mariadb-binlog` keep the source's settings in their sessions. Those cannot change the
+    /// The copy's replication and the program that fetches the log keep the source's settings in their sessions. Those cannot change the
     /// log, but can break the questions that come first, which would show only after the copy.
     pub fn check_plain_session(&self, programs: &Programs) -> Result<()> {
-        let mut command = self.client(programs, "mariadb")?;
-        command.args(["--connect-timeout=10", "--execute=SHOW VARIABLES LIKE 'server_id'"]);
-        let output = command.stdin(Stdio::null()).output().context("cannot run mariadb")?;
+        let mut command = self.sql_client(programs)?;
+        command.arg("--execute=SHOW VARIABLES LIKE 'server_id'");
+        let output = command.stdin(Stdio::null()).output().context("cannot run the client")?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(
             output.status.success() && !output.stdout.is_empty(),
@@ -109,11 +123,11 @@ impl Address {
         Ok(())
     }
 
-    /// The options of `CHANGE MASTER`.
-    pub fn as_master(&self, uses_tls: bool) -> String {
+    /// The options with which a replica reaches it. `word` is the server's word for a source.
+    pub fn as_source(&self, word: &str, uses_tls: bool) -> String {
         format!(
-            "master_host = {}, master_port = {}, master_user = {}, master_password = {}, master_ssl = {}, \
-             master_ssl_ca = {}, master_ssl_verify_server_cert = {}, master_use_gtid = slave_pos, master_connect_retry = 1",
+            "{word}_host = {}, {word}_port = {}, {word}_user = {}, {word}_password = {}, {word}_ssl = {}, \
+             {word}_ssl_ca = {}, {word}_ssl_verify_server_cert = {}, {word}_connect_retry = 1",
             // To a replica, `localhost` may mean the Unix socket.
             quote(self.tcp_host()),
             self.port,
@@ -216,33 +230,34 @@ pub(super) struct Remote {
     client: Running,
     output: BufReader<UnixStream>,
     is_answering: bool,
+    dialect: &'static Dialect,
+    pub series: (u32, u32),
 }
 
 impl Remote {
     pub fn connect(address: &Address, programs: &Programs) -> Result<Remote> {
-        let mut command = address.client(programs, "mariadb")?;
-        command.args([
-            "--batch",
-            "--skip-column-names",
-            "--unbuffered",
-            "--binary-mode",
-            "--connect-timeout=10",
-        ]);
-        command.args([
-            "--skip-print-query-on-error",
-            "--quick",
-            "--binary-as-hex",
-            "--max-allowed-packet=1G",
-        ]);
+        let (mut command, dialect) =
+            (address.sql_client(programs)?, dialect::of_version(programs.series()));
+        command.args(["--batch", "--skip-column-names", "--unbuffered", "--binary-mode"]);
+        command.args(["--quick", "--binary-as-hex", "--max-allowed-packet=1G"]);
+        command.args(dialect.clients.reading);
         let (output, theirs) = timed_pipe()?;
-        let client = Running::start(command, Stdio::piped(), theirs)?;
-        let mut remote = Remote { client, output: BufReader::new(output), is_answering: false };
-        remote
-            .rows(&format!("{SESSION}; EXECUTE IMMEDIATE {}; {SESSION}", quote(RESET)))
-            .with_context(|| {
-                format!("cannot connect to {}, port {}", address.host, address.port)
-            })?;
+        let (client, output) =
+            (Running::start(command, Stdio::piped(), theirs)?, BufReader::new(output));
+        let mut remote = Remote { client, output, is_answering: false, dialect, series: (0, 0) };
+        let release = remote.column(&format!("{}; SELECT VERSION()", (dialect.source.session)()));
+        let release = release.with_context(|| {
+            format!("cannot connect to {}, port {}", address.host, address.port)
+        })?;
+        remote.series =
+            release.last().and_then(|release| checks::series(release)).unwrap_or_default();
         Ok(remote)
+    }
+
+    /// Runs statements that may have to wait.
+    pub fn run(&mut self, sql: &str, wait: Wait<'_>) -> Result<()> {
+        self.send(sql)?;
+        self.read_lines(&mut |_| Ok(()), wait)
     }
 
     /// NULL is returned as that word.
@@ -318,25 +333,46 @@ impl Remote {
 
     /// The identifiers of the XA transactions that are prepared, as `XA COMMIT` takes them.
     pub fn prepared(&mut self) -> Result<Vec<String>> {
-        let rows = self.rows("XA RECOVER FORMAT = 'SQL'")?;
-        Ok(rows.into_iter().filter_map(|mut row| row.pop()).collect())
+        let (list, identifier) = self.dialect.source.prepared;
+        let rows = self.rows(list)?.into_iter();
+        rows.map(|row| identifier(row).context("unexpected answer from the server")).collect()
+    }
+
+    /// A text that changes with every logged transaction.
+    pub fn position(&mut self) -> Result<String> {
+        (self.dialect.source.position)(self)
+    }
+
+    /// The file and the offset at which the binary log ends, its filters, and what else the server tells; `None` without one.
+    pub fn log_status(&mut self) -> Result<Option<Vec<String>>> {
+        Ok(self.rows((self.dialect.source.log_end)(self.series))?.pop())
     }
 
     /// The end of the binary log.
     pub fn end(&mut self) -> Result<Place> {
-        let status =
-            self.rows("SHOW MASTER STATUS")?.pop().context("the source has no binary log")?;
+        Ok(self.end_with_gtids()?.0)
+    }
+
+    /// The same, and the transactions that have been committed, if the server tells those with it.
+    pub fn end_with_gtids(&mut self) -> Result<(Place, String)> {
+        let status = self.log_status()?.context("the source has no binary log")?;
+        let gtids = status.get(4).cloned().unwrap_or_default();
         let [file, offset] = fields(status.into_iter().take(2).collect())?;
-        Ok(Place { file, offset: offset.parse()? })
+        Ok((Place { file, offset: offset.parse()? }, gtids))
+    }
+
+    /// Whether it tells the place of a snapshot. Otherwise a snapshot may lack the last transactions before its place,
+    /// except in tables that are behind a closed [`gate`](super::gate).
+    pub fn has_exact_snapshots(&self) -> bool {
+        self.dialect.source.snapshot_place.is_some()
     }
 
     /// Begins a transaction with a snapshot, and returns its place.
     pub fn snapshot(&mut self) -> Result<Place> {
-        let settings = mysql::compare::SETTINGS;
-        let begin =
-            "START TRANSACTION WITH CONSISTENT SNAPSHOT; SHOW STATUS LIKE 'binlog_snapshot_%'";
-        let [_, file, _, offset] =
-            fields(self.rows(&format!("COMMIT; {settings}; {begin}"))?.concat())?;
+        let settings = mysql::compare::settings(self.dialect.flavor);
+        self.rows(&format!("COMMIT; {settings}; START TRANSACTION WITH CONSISTENT SNAPSHOT"))?;
+        let Some(show) = self.dialect.source.snapshot_place else { return self.end() };
+        let [_, file, _, offset] = fields(self.rows(show)?.concat())?;
         Ok(Place { file, offset: offset.parse()? })
     }
 
@@ -354,8 +390,7 @@ impl Remote {
     pub fn lock(&mut self, names: &[TableName], wait: Wait<'_>) -> Result<()> {
         if !names.is_empty() {
             let names: Vec<_> = names.iter().map(quoted).collect();
-            self.send(&format!("FLUSH LOCAL TABLES {} WITH READ LOCK", names.join(", ")))?;
-            self.read_lines(&mut |_| Ok(()), wait)?;
+            self.run(&(self.dialect.source.lock)(&names), wait)?;
         }
         Ok(())
     }
@@ -367,9 +402,15 @@ impl Sql for Remote {
     }
 }
 
+impl Session for Remote {
+    fn dialect(&self) -> &'static Dialect {
+        self.dialect
+    }
+}
+
 pub(super) fn check_idle(remote: &mut Remote, position: &str) -> Result<()> {
     let open = remote.value("COUNT(*) FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0")?;
-    ensure!(open == "0" && remote.value("@@gtid_binlog_pos")? == position, STILL_WRITTEN);
+    ensure!(open == "0" && remote.position()? == position, STILL_WRITTEN);
     let prepared = remote.prepared()?;
     ensure!(
         prepared.is_empty(),
@@ -380,7 +421,7 @@ pub(super) fn check_idle(remote: &mut Remote, position: &str) -> Result<()> {
 }
 
 /// What is not printed in hexadecimal digits stands for itself.
-fn from_hex(printed: &str) -> Result<Vec<u8>> {
+pub(super) fn from_hex(printed: &str) -> Result<Vec<u8>> {
     let Some(digits) = printed.strip_prefix("0x") else { return Ok(printed.into()) };
     let byte = |pair| Ok(u8::from_str_radix(std::str::from_utf8(pair)?, 16)?);
     digits.as_bytes().chunks(2).map(byte).collect()
@@ -399,7 +440,7 @@ mod tests {
     fn a_url_is_decoded_and_no_error_shows_its_password() {
         let address = Address::parse("mysql://a%40b:se%27cret@[::1]/").expect("valid");
         assert_eq!((&*address.host, address.port, &*address.user), ("::1", 3306, "a@b"));
-        assert!(address.as_master(true).contains("'se''cret'"));
+        assert!(address.as_source("master", true).contains("'se''cret'"));
         for rest in ["h/shop", "h:99999", "", "h?sslmode=x"] {
             let error = Address::parse(&format!("mysql://u:secret@{rest}")).err().expect("refused");
             assert!(!format!("{error:#}").contains("secret"), "{error:#}");

@@ -5,10 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use mysql::compare::Sql as _;
-use mywire::{Rows, quote};
+use mywire::Rows;
 
-use super::connect_to_copy;
-use super::remote::Place;
+use super::dialect::Dialect;
+use super::dictionary;
+use super::local::connect_to_copy;
+use super::remote::{Address, Place, Remote};
+use super::tables::Session as _;
 
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
 /// The log ends an XA transaction that was prepared before the copy's snapshot, which has none of its rows.
@@ -32,16 +35,38 @@ pub(super) enum XaEnd {
     Rollback,
 }
 
-pub(super) struct Status(Rows);
+pub(super) struct Status {
+    row: Rows,
+    dialect: &'static Dialect,
+    /// The message of a failed replay, if the row does not have it.
+    failure: Option<String>,
+}
 
 impl Status {
+    /// All columns are empty if the copy has no source.
+    pub fn read(dir: &Path) -> Result<Status> {
+        let mut local = connect_to_copy(dir)?;
+        let dialect = local.dialect();
+        let mut status =
+            Status { row: local.query(dialect.replication.status)?, dialect, failure: None };
+        if let Some(query) =
+            dialect.replication.failure.filter(|_| status.get("Last_SQL_Errno") != "0")
+        {
+            status.failure = local.rows(query)?.concat().pop();
+        }
+        Ok(status)
+    }
+
     /// Fails if it has stopped for good.
     pub fn of(dir: &Path) -> Result<Status> {
-        let status = Status(connect_to_copy(dir)?.query("SHOW SLAVE STATUS")?);
+        let status = Status::read(dir)?;
         if matches!(status.get("Slave_IO_Running"), "No" | "") {
             return Err(status.failure("Last_IO_Error"));
         }
-        if status.get("Last_SQL_Errno") != "0" && status.row_error().is_none() {
+        if status.get("Last_SQL_Errno") != "0"
+            && status.row_error().is_none()
+            && !status.has_access_error()
+        {
             return Err(status.failure("Last_SQL_Error"));
         }
         Ok(status)
@@ -67,14 +92,26 @@ impl Status {
         )))
     }
 
-    /// Empty for NULL.
+    /// By MariaDB's name for it. Empty for NULL.
     pub fn get(&self, column: &str) -> &str {
-        self.0.get(column).unwrap_or_default()
+        let failure = self.failure.as_deref().filter(|_| column == "Last_SQL_Error");
+        failure
+            .or_else(|| self.row.get(&(self.dialect.replication.column)(column)))
+            .unwrap_or_default()
     }
 
     /// The message, if it has stopped at a row that does not fit.
     pub fn row_error(&self) -> Option<&str> {
         ROW_ERRORS.contains(&self.get("Last_SQL_Errno")).then(|| self.get("Last_SQL_Error"))
+    }
+
+    fn has_access_error(&self) -> bool {
+        self.dialect.replication.access_errors.contains(&self.get("Last_SQL_Errno"))
+    }
+
+    /// Whether it has stopped at a statement whose definer may lack an account or a grant in the copy.
+    pub fn may_lack_accounts(&self) -> bool {
+        self.has_access_error() && !self.is_replaying()
     }
 
     /// The copy lacks only rows that the source has discarded.
@@ -109,10 +146,8 @@ impl Status {
 
 /// The log goes on arriving.
 pub(super) fn pause(dir: &Path) -> Result<()> {
-    connect_to_copy(dir)?
-        .rows("STOP SLAVE SQL_THREAD")
-        .map(drop)
-        .context("cannot pause replication")
+    let mut local = connect_to_copy(dir)?;
+    local.rows(local.dialect().replication.pause).map(drop).context("cannot pause replication")
 }
 
 /// How a row that does not fit is treated.
@@ -125,26 +160,39 @@ pub(super) enum Rigor {
 /// Goes on for good, or up to a place.
 pub(super) fn resume(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<()> {
     let mode = if matches!(rigor, Rigor::Stop) { "STRICT" } else { "IDEMPOTENT" };
-    let until = until.map(|Place { file, offset }| {
-        format!("UNTIL master_log_file = {}, master_log_pos = {offset}", quote(file))
-    });
-    let start = format!(
-        "SET GLOBAL slave_exec_mode = {mode}; START SLAVE SQL_THREAD {}",
-        until.unwrap_or_default()
-    );
-    connect_to_copy(dir)?.rows(&start).map(drop).context("cannot resume replication")
+    let mut local = connect_to_copy(dir)?;
+    local
+        .rows(&(local.dialect().replication.resume)(mode, until))
+        .map(drop)
+        .context("cannot resume replication")
 }
 
 /// The same, after the transaction at which it has stopped.
 pub(super) fn resume_after_failed(dir: &Path, rigor: Rigor, until: Option<&Place>) -> Result<()> {
-    connect_to_copy(dir)?.rows("SET GLOBAL sql_slave_skip_counter = 1")?;
+    let mut local = connect_to_copy(dir)?;
+    local.rows(local.dialect().replication.skip)?;
     resume(dir, rigor, until)
 }
 
-/// Goes on if it has stopped at the rollback of an XA transaction that the copy does not have. The caller has the turn.
-pub(super) fn pass_unknown_rollback(dir: &Path) -> Result<()> {
-    if Status::of(dir)?.unknown_xa() == Some(XaEnd::Rollback) {
+/// Gives the copy the source's present accounts, so that replay can try again. Fails for good if it had them.
+pub(super) fn update_accounts(status: &Status, address: &Address, dir: &Path) -> Result<()> {
+    let programs = connect_to_copy(dir)?.programs()?;
+    let source = &mut Remote::connect(address, &programs)?;
+    if dictionary::synchronize_tables(source, (&programs, dir, &|| Ok(())))? {
+        return Ok(());
+    }
+    Err(status.failure("Last_SQL_Error"))
+}
+
+/// Goes on if it has stopped for an account, or at the rollback of an XA transaction that the copy does not have. The
+/// caller has the turn.
+pub(super) fn pass_harmless_stop(address: &Address, dir: &Path) -> Result<()> {
+    let status = Status::of(dir)?;
+    if status.unknown_xa() == Some(XaEnd::Rollback) {
         resume_after_failed(dir, Rigor::Stop, None)?;
+    } else if status.may_lack_accounts() {
+        update_accounts(&status, address, dir)?;
+        resume(dir, Rigor::Stop, None)?;
     }
     Ok(())
 }
@@ -153,6 +201,7 @@ pub(super) fn pass_unknown_rollback(dir: &Path) -> Result<()> {
 pub(super) fn keep_going(dir: &Path) -> Result<()> {
     let status = Status::of(dir)?;
     if status.row_error().is_none()
+        && !status.has_access_error()
         && (!status.is_replaying() || status.get("Until_Condition") != "None")
     {
         pause(dir).and_then(|()| resume(dir, Rigor::Stop, None))?;

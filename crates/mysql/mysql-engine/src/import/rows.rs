@@ -1,16 +1,15 @@
 //! Copies rows with their exact values. `mariadb-dump` would round `FLOAT` to six digits, give an invalid `ENUM` another
 //! index, compute generated columns in UTC, and read tables of other engines outside its snapshot.
 
-use anyhow::Result;
-use mysql::compare::{Chunk, Column, END_OF_HISTORY, Origin, Table, quoted};
+use anyhow::{Context as _, Result};
+use mysql::compare::{Chunk, Column, END_OF_HISTORY, Origin, Table, json_types, quoted};
 use mywire::quote;
 
-use super::remote::Remote;
+use super::json;
+use super::remote::{Remote, from_hex};
+use super::tables::Session as _;
 
 const STATEMENT_BYTES: usize = 1 << 20;
-pub(super) const BEFORE_LOADING: &str = "SET NAMES utf8mb4, time_zone = '+00:00', \
-    sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, check_constraint_checks = 0, \
-    system_versioning_insert_history = 1;";
 /// The source's offset from UTC in minutes, within the range that `time_zone` takes.
 const OFFSET: &str = "GREATEST(-779, LEAST(780, TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), \
     CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @@GLOBAL.time_zone))))";
@@ -48,7 +47,7 @@ fn list<'a>(columns: impl Iterator<Item = &'a &'a Column>) -> String {
     columns.map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Copies a chunk from the reader's snapshot. [`BEFORE_LOADING`] has been loaded.
+/// Copies a chunk from the reader's snapshot. The dialect's `before_rows` has been loaded.
 pub(super) fn copy(
     reader: &mut Remote,
     table: &Table,
@@ -95,11 +94,12 @@ pub(super) fn copy_where(
             let names = list(columns.iter());
             load(
                 format!(
-                    "CREATE OR REPLACE TEMPORARY TABLE {STAGE} SELECT {names} FROM {name} LIMIT 0;"
+                    "DROP TEMPORARY TABLE IF EXISTS {STAGE}; CREATE TEMPORARY TABLE {STAGE} SELECT {names} FROM {name} LIMIT 0;"
                 )
                 .as_bytes(),
             )?;
-            (target, then) = (STAGE, unstage(&name, &given, &zoned, &reader.value(OFFSET)?));
+            let unstaging = Unstaging::new(&name, &given, &zoned, reader.value(OFFSET)?.parse()?);
+            (target, then) = (STAGE, (reader.dialect().loading.unstage)(&unstaging));
         }
         let insert = format!("INSERT INTO {target} ({}) VALUES ", list(columns.iter()));
         let store = &mut |rows: &str| load(format!("{insert}{rows};{then}{after_each}").as_bytes());
@@ -124,13 +124,54 @@ pub(super) fn stage(
     transfer(reader, &columns, (&format!("{name} WHERE {condition}"), STATEMENT_BYTES), store)
 }
 
-/// A statement that moves each row from the stage into its table, in a time zone in which its generated columns get the
-/// source's values. It tries the source's zone, UTC and then every quarter of an hour, and takes the first for the rest.
-fn unstage(table: &str, given: &[&Column], zoned: &[(&Column, &str)], offset: &str) -> String {
-    let equal: Vec<_> =
-        zoned.iter().map(|(column, formula)| format!("{} <=> ({formula})", column.name)).collect();
-    let (names, rows) =
-        (list(given.iter()), format!("{STAGE} WHERE sixfold_try = 106 OR {}", equal.join(" AND ")));
+/// Each row is to move from the stage into its table, in a time zone in which its generated columns get the source's values.
+/// The source's zone is tried, UTC and then every quarter of an hour, and the first is taken for the rest.
+pub(super) struct Unstaging<'a> {
+    table: &'a str,
+    /// The list of the columns that are not generated.
+    names: String,
+    /// The condition for the rows that fit the session's zone.
+    fits: String,
+    /// The source's zone, in minutes from UTC.
+    offset: i32,
+}
+
+impl<'a> Unstaging<'a> {
+    fn new(
+        table: &'a str,
+        given: &[&Column],
+        zoned: &[(&Column, &str)],
+        offset: i32,
+    ) -> Unstaging<'a> {
+        let equal: Vec<_> = zoned
+            .iter()
+            .map(|(column, formula)| format!("{} <=> ({formula})", column.name))
+            .collect();
+        Unstaging { table, names: list(given.iter()), fits: equal.join(" AND "), offset }
+    }
+}
+
+/// For a server that has loops only in stored programs.
+pub(super) fn unstage_by_statements(
+    Unstaging { table, names, fits, offset }: &Unstaging<'_>,
+) -> String {
+    let zones = [*offset, 0].into_iter().chain((-51..=56).map(|quarters| quarters * 15));
+    let attempts = zones.map(|zone| (zone, fits.as_str())).chain([(*offset, "TRUE")]);
+    let statements = attempts.map(|(zone, condition)| {
+        let (sign, minutes) = (if zone < 0 { '-' } else { '+' }, zone.abs());
+        format!(
+            "SET time_zone = '{sign}{}:{:02}'; INSERT INTO {table} ({names}) SELECT {names} FROM {STAGE} WHERE {condition}; \
+             DELETE FROM {STAGE} WHERE {condition};",
+            minutes / 60,
+            minutes % 60
+        )
+    });
+    format!("\n{}\nSET time_zone = '+00:00';", Vec::from_iter(statements).join("\n"))
+}
+
+/// For a server that runs a compound statement by itself.
+pub(super) fn unstage_by_loop(Unstaging { table, names, fits, offset }: &Unstaging<'_>) -> String {
+    let rows = format!("{STAGE} WHERE sixfold_try = 106 OR {fits}");
     let block = format!(
         "BEGIN NOT ATOMIC DECLARE sixfold_try, sixfold_zone INT DEFAULT 0; WHILE EXISTS (SELECT 1 FROM {STAGE}) DO \
          SET sixfold_zone = IF(sixfold_try IN (0, 106), {offset}, IF(sixfold_try = 1, 0, (sixfold_try - 53) * 15)); \
@@ -149,8 +190,15 @@ fn is_index(column: &Column) -> bool {
 fn selected(column: &Column) -> String {
     let name = &column.name;
     let value = match &*column.kind {
+        // Here the types inside take the place of the test.
+        "json" => {
+            return format!(
+                "IF({name} IS NULL, '', {}), CONVERT({name} USING utf8mb4)",
+                json_types(name)
+            );
+        }
         "float" => format!("CAST({name} AS DOUBLE)"),
-        "inet4" | "inet6" | "uuid" => format!("CAST({name} AS BINARY)"),
+        "inet4" | "inet6" | "uuid" | "vector" => format!("CAST({name} AS BINARY)"),
         _ if is_index(column) => format!("CAST({name} AS UNSIGNED)"),
         _ => name.clone(),
     };
@@ -176,7 +224,8 @@ fn transfer(
     reader.send(&select)?;
     reader.for_each_line(&mut |line| {
         let printed: Vec<_> = line.split('\t').collect();
-        let values: Vec<_> = columns.iter().zip(printed.as_chunks().0).map(literal).collect();
+        let values: Vec<_> =
+            columns.iter().zip(printed.as_chunks().0).map(literal).collect::<Result<_>>()?;
         rows.extend(["(", &values.join(","), "),"]);
         if rows.len() < bytes { Ok(()) } else { flush(&mut rows) }
     })?;
@@ -184,11 +233,24 @@ fn transfer(
 }
 
 /// What is not printed in hexadecimal is a number or a time.
-fn literal((column, [is_null, printed]): (&&Column, &[&str; 2])) -> String {
-    match printed.strip_prefix("0x") {
+fn literal((column, [is_null, printed]): (&&Column, &[&str; 2])) -> Result<String> {
+    if column.kind == "json" {
+        return document(printed, is_null).with_context(|| {
+            format!("a JSON document in the column {} cannot be copied exactly; change it on the source", column.name)
+        });
+    }
+    Ok(match printed.strip_prefix("0x") {
         _ if *is_null == "1" => "NULL".to_owned(),
         Some(digits) => format!("X'{digits}'"),
         None if is_index(column) => (*printed).to_owned(),
         None => quote(printed),
+    })
+}
+
+fn document(text: &str, types: &str) -> Result<String> {
+    let types = String::from_utf8(from_hex(types)?)?;
+    if types.is_empty() {
+        return Ok("NULL".to_owned());
     }
+    json::expression(&String::from_utf8(from_hex(text)?)?, &types)
 }

@@ -68,6 +68,7 @@ pub const DIALECT: Dialect = Dialect {
         has_activation: "SELECT 1 FROM mysql.proc WHERE db = 'mysql' AND name = 'sixfold_activate'",
         sources: "SHOW ALL SLAVES STATUS",
         start_sources: "START ALL SLAVES",
+        forget_import: None,
         events: "mysql.event",
         // Those of release 0.3.0 do not look at `log_bin`.
         has_retention: "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM mysql.proc WHERE db = 'mysql' \
@@ -150,6 +151,7 @@ const READER: Reader = Reader {
         WHERE user = 'system user' AND command IN ('Slave_SQL', 'Slave_worker')",
     changed_settings: "SELECT CONCAT(variable_name, ' = ', IF(numeric_max_value IS NULL, QUOTE(global_value), global_value)) \
         FROM information_schema.system_variables WHERE global_value_origin = 'SQL' AND variable_name NOT LIKE 'GTID%'",
+    all_settings: None,
     chunk_limits: "SET max_statement_time = 2, lock_wait_timeout = 1",
     snapshot_with_place: "START TRANSACTION WITH CONSISTENT SNAPSHOT; SHOW STATUS LIKE 'binlog_snapshot_%'",
     own_tables: "_stats$|_log$|^gtid_slave_pos|^event$",

@@ -50,7 +50,12 @@ pub const DIALECT: Dialect = Dialect {
         without_binlog: &["--skip-log-bin"],
         held: "--skip-replica-start",
         without_clients: &[],
-        export: &["--mysqlx=0", "--skip-replica-start", "--binlog-expire-logs-auto-purge=0"],
+        export: &[
+            "--mysqlx=0",
+            "--secure-file-priv=NULL",
+            "--skip-replica-start",
+            "--binlog-expire-logs-auto-purge=0",
+        ],
         runs_events: true,
         certificate_optional_in: None,
     },
@@ -76,6 +81,7 @@ pub const DIALECT: Dialect = Dialect {
         has_activation: "SELECT 1 FROM information_schema.routines WHERE routine_schema = 'mysql' AND routine_name = 'sixfold_activate'",
         sources: "SELECT channel_name FROM performance_schema.replication_connection_configuration",
         start_sources: "START REPLICA",
+        forget_import: Some("RESET REPLICA ALL FOR CHANNEL 'sixfold_import'"),
         events: "(SELECT event_schema AS db, event_name AS name, status FROM information_schema.events) AS events",
         has_retention: "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM information_schema.routines \
             WHERE routine_schema = 'mysql' AND routine_name IN ('rds_show_configuration', 'rds_set_configuration')",
@@ -128,6 +134,18 @@ pub const DIALECT: Dialect = Dialect {
         _ => 4,
     },
 };
+
+/// A query for global variables, each as an assignment.
+macro_rules! assignments {
+    ($condition:literal) => {
+        concat!(
+            "SELECT CONCAT(variable_name, ' = ', IF(variable_value RLIKE '^-?[0-9]+([.][0-9]+)?$', variable_value, \
+             QUOTE(variable_value))) FROM performance_schema.variables_info JOIN performance_schema.global_variables \
+             USING (variable_name) ",
+            $condition
+        )
+    };
+}
 
 const READER: Reader = Reader {
     defaults: &[("replica_parallel_workers", "4"), ("max_relay_log_size", "16M")],
@@ -183,23 +201,25 @@ const READER: Reader = Reader {
     waiters: "SELECT id FROM information_schema.processlist \
         WHERE state IN ('Waiting for GTID to be committed', 'Waiting for the replica SQL thread to advance position')",
     appliers: "SELECT id FROM information_schema.processlist WHERE user = 'system user' AND IFNULL(state, '') NOT LIKE '%source%'",
-    changed_settings: "SELECT CONCAT(variable_name, ' = ', IF(variable_value RLIKE '^-?[0-9]+([.][0-9]+)?$', variable_value, \
-        QUOTE(variable_value))) FROM performance_schema.variables_info JOIN performance_schema.global_variables \
-        USING (variable_name) WHERE variable_source = 'DYNAMIC' AND set_user <> 'sixfold'",
+    changed_settings: assignments!("WHERE variable_source = 'DYNAMIC'"),
+    all_settings: Some(assignments!("")),
     chunk_limits: "SET max_execution_time = 2000, lock_wait_timeout = 1",
     snapshot_with_place: mysql_seam::SNAPSHOT_AT_END_OF_LOG,
     own_tables: "_stats$|_log$|^gtid_executed$|^slave_|^replication_",
     has_table_checksums: false,
 };
 
-/// A dump of accounts grants `PROXY`, as the administrator of a stock server may.
+/// A dump of accounts grants `PROXY`, as the administrator of a stock server may. Only an account that has that right can
+/// pass it on with `GRANT`, and the daemon's sessions have no account.
 fn administrator(user: &str, host: &str, password_hash: &str) -> String {
-    let (account, hash) = (format!("{}@{}", quote(user), quote(host)), quote(password_hash));
+    let [user, host, hash] = [user, host, password_hash].map(quote);
+    let account = format!("{user}@{host}");
     format!(
         "CREATE USER IF NOT EXISTS {account} IDENTIFIED WITH caching_sha2_password AS {hash};\n\
          ALTER USER {account} IDENTIFIED WITH caching_sha2_password AS {hash} ACCOUNT UNLOCK;\n\
          GRANT ALL ON *.* TO {account} WITH GRANT OPTION;\n\
-         GRANT PROXY ON ''@'' TO {account} WITH GRANT OPTION;\n"
+         INSERT IGNORE INTO mysql.proxies_priv (User, Host, With_grant) VALUES ({user}, {host}, 1);\n\
+         FLUSH PRIVILEGES;\n"
     )
 }
 

@@ -5,7 +5,8 @@ use std::net::TcpStream;
 
 use mywire::server::Connection;
 
-use super::table::Pair;
+/// An option's name and its value.
+pub type Pair = (&'static str, &'static str);
 
 /// How the daemon answers a question that a server has for its source.
 pub enum Answer {
@@ -57,8 +58,10 @@ pub struct Reader {
     /// The ids of the sessions that wait for a position, and of the threads that replay.
     pub waiters: &'static str,
     pub appliers: &'static str,
-    /// What was changed with `SET GLOBAL`, each as an assignment.
+    /// What may have been changed with `SET GLOBAL`, each as an assignment.
     pub changed_settings: &'static str,
+    /// All global variables in the same form, for a server that also lists there what only a session has changed.
+    pub all_settings: Option<&'static str>,
     /// For comparisons (rule M23): a session's limits for reading one chunk.
     pub chunk_limits: &'static str,
     /// Begins a transaction with a snapshot, and gives its binary log and offset in the second column of two rows.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use innodb::Flavor;
 
-use super::reader::Reader;
+use super::reader::{Pair, Reader};
 
 pub const DURABLE: &str = "a commit is durable only if it waits for the storage nodes";
 pub const BINLOG: &str = "recovery and replicas need every transaction in the row binary log";
@@ -66,9 +66,6 @@ pub enum Change {
     AtRunTime,
 }
 
-/// A name and a value.
-pub type Pair = (&'static str, &'static str);
-
 /// The server's options (rule M4).
 pub struct Options {
     /// Name, value, when it could change, and why it must not.
@@ -124,6 +121,8 @@ pub struct Sql {
     /// The names of the channels from other servers, in the first column, and the statement that starts them.
     pub sources: &'static str,
     pub start_sources: &'static str,
+    /// Removes the channel that has filled an imported volume, unless deleting its files does that.
+    pub forget_import: Option<&'static str>,
     /// The scheduled events as `db` and `name`, and their `status`.
     pub events: &'static str,
     /// Gives 2 if the retention's procedures are there.

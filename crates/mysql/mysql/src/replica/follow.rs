@@ -200,7 +200,14 @@ impl Follower {
         let changed =
             old.server.session().within(ANSWER_WITHIN).query(self.reader.changed_settings)?;
         let mut session = self.server.session().within(ANSWER_WITHIN);
-        let settings = changed.rows.into_iter().flatten().flatten();
+        let own = self
+            .reader
+            .all_settings
+            .map(|query| session.query(query))
+            .transpose()?
+            .unwrap_or_default();
+        let settings =
+            changed.rows.into_iter().filter(|row| !own.rows.contains(row)).flatten().flatten();
         let outcomes: Vec<_> =
             settings.map(|setting| session.query(&format!("SET GLOBAL {setting}"))).collect();
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))

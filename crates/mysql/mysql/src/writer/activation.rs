@@ -51,6 +51,16 @@ pub fn define(
     run_unlogged(session, dialect, &statements)
 }
 
+/// Removes the replication that has filled an imported volume, and with it the source's password. Such a volume begins
+/// as a copy that is not active.
+pub fn forget_import(session: &mut Reconnecting, dialect: &Dialect) -> Result<(), mywire::Error> {
+    const NO_SUCH_CHANNEL: u16 = 3074;
+    match dialect.sql.forget_import.map(|statement| session.query(statement)) {
+        Some(Err(error)) if error.code() != Some(NO_SUCH_CHANNEL) => Err(error),
+        _ => Ok(()),
+    }
+}
+
 pub struct ServerWorkers<'a> {
     state: &'a WriterState<'a>,
     session: Reconnecting,
@@ -120,6 +130,8 @@ impl Workers for ServerWorkers<'_> {
     }
 
     fn store(&mut self, stamp: &Stamp) -> anyhow::Result<()> {
+        let dialect = self.dialect();
+        forget_import(&mut self.session, dialect)?;
         let (stored, position) = channel();
         self.state.store_stamp((stamp.clone(), stored));
         let end = position.recv().context("the writer is stopping")?;

@@ -201,6 +201,11 @@ fn serve(
 fn define_procedures(host: &Host<'_>, activation: Option<&str>) {
     let session = &mut Reconnecting::new(&host.config.dir, None).within(Duration::from_secs(10));
     let dialect = host.programs.dialect();
+    if activation.is_some()
+        && let Err(error) = activation::forget_import(session, dialect)
+    {
+        tracing::warn!(%error, "cannot remove the import's replication; activating the volume tries again");
+    }
     let mut defined = activation::define(session, dialect, activation);
     if defined.is_ok() && !retention::has_procedures(session, dialect) {
         defined = retention::define_procedures(session, dialect);

@@ -33,7 +33,7 @@ The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where
 With --logical it copies by logical replication instead: from PostgreSQL 13 or later, also on RDS, Aurora or Cloud SQL,
 into the same or a later version. The role must also be a member of the tables' owners.
 
-A MariaDB server is dumped with its accounts, followed through its binary log, and compared with the copy.
+A MariaDB or MySQL server is dumped with its accounts, followed through its binary log, and compared with the copy.
 Its password goes into MYSQL_PWD.")]
 pub(crate) struct ImportArgs {
     /// A running server, as a postgres:// or mysql:// URL or a libpq connection string, or a stopped PostgreSQL's data directory.
@@ -62,10 +62,10 @@ pub(crate) struct ImportArgs {
     /// The source was shut down while the import followed it, and has not run since.
     #[arg(long, requires = "cutover")]
     pub source_stopped: bool,
-    /// For MariaDB and --logical: compare every table again while writes are stopped, which also finds changes that bypassed the source's log.
+    /// For MariaDB, MySQL and --logical: compare every table again while writes are stopped, which also finds changes that bypassed the source's log.
     #[arg(long, requires = "cutover")]
     pub compare_again: bool,
-    /// For MariaDB and --logical: do not compare the tables of the copy with the source.
+    /// For MariaDB, MySQL and --logical: do not compare the tables of the copy with the source.
     #[arg(long, conflicts_with_all = ["compare_again", "check", "cancel"])]
     pub no_compare: bool,
     /// Run the checks and change nothing.

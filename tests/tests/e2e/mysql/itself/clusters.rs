@@ -124,6 +124,7 @@ fn check_master_user(series: &str) -> Result<()> {
     let sql = "CREATE TABLE `a``b`.t SELECT 1 AS id; SELECT DISTINCT plugin FROM mysql.user; SELECT VERSION()";
     let said = run("writer", "o'wner", password, sql)?;
     ensure!(said.starts_with(&format!("caching_sha2_password\n{series}.")), "{said}");
+    run("writer", "o'wner", password, "CREATE USER a, b; GRANT PROXY ON a TO b")?;
     for (user, password) in [("root", ""), ("o'wner", ""), ("o'wner", "it's; secre")] {
         let refused = run("writer", user, password, "DO 0");
         ensure!(

@@ -11,6 +11,7 @@ use mysql::compare::{Changes, TableName};
 use mysql::programs::Programs;
 use mywire::sql::{Token, tokens};
 
+use crate::import::dialect;
 use crate::import::remote::{Address, Place, Running};
 
 const FORMAT: u8 = 15;
@@ -88,8 +89,9 @@ pub(super) fn read(
     let mut findings = Findings::default();
     for file in files {
         let folder = tempfile::tempdir_in(folder)?;
-        let mut command = address.client(programs, "mariadb-binlog")?;
-        command.args(["--read-from-remote-server", "--raw", "--skip-gtid-strict-mode"]);
+        let (tool, options) = dialect::of_version(programs.series()).clients.log;
+        let mut command = address.client(programs, tool)?;
+        command.args(["--read-from-remote-server", "--raw"]).args(options);
         command.args((*file == from.file).then(|| format!("--start-position={}", from.offset)));
         command.current_dir(folder.path()).arg("--").arg(file);
         let cannot = || format!("cannot read the source's binary log {file}");

@@ -4,6 +4,9 @@
 //! for a moment. Whole rows replay exactly, so a chunk that is equal stays so unless the log has something else for its
 //! table, or a change bypasses the log. The first makes the table due again.
 //!
+//! MySQL's snapshot may lack the last transactions before its place. An equal chunk counts all the same, since their rows
+//! are whole too. A table that differs is compared again in an exact snapshot, before anything is repaired.
+//!
 //! Reading order: `log`, `plan`, `objects`, `system`, `table`, here.
 
 mod log;
@@ -13,20 +16,21 @@ mod system;
 mod table;
 
 use std::collections::BTreeSet;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use engine::migration::Compared;
-use mysql::compare::{Sql as _, Table, quoted};
+use mysql::compare::{Sql as _, Table, TableName, quoted};
 use mysql::programs::Programs;
 use plan::Plan;
 use table::{CHUNK_ROWS, Pair};
 
-use super::connect_to_copy;
+use super::gate;
+use super::local::{Local, connect_to_copy};
 use super::remote::{Address, Place, Remote, STILL_WRITTEN};
 use super::replication::{self, Rigor, Status, XaEnd};
+use super::tables;
 
 /// While the source is written to: how long a round compares, and how long it waits for the copy.
 const ROUND: Duration = Duration::from_millis(500);
@@ -41,9 +45,9 @@ pub(super) type Report<'a> = &'a dyn Fn(&str) -> Result<()>;
 
 /// The right to hold the copy's replication and to change its tables. One command has it at a time.
 pub(super) struct Turn {
-    _session: mywire::Client<UnixStream>,
+    _session: Local,
     plan: Plan,
-    /// Whether the last snapshot has the rows of every XA transaction that the log commits before its place.
+    /// Whether the last snapshot has the rows of every transaction, also of XA, that the log commits before its place.
     is_snapshot_whole: bool,
 }
 
@@ -154,10 +158,17 @@ impl Comparer<'_> {
             let wait = || (self.report)("waiting for a lock on the source");
             locker.lock(std::slice::from_ref(&entry.name), &wait)?;
         }
-        let Some(place) = self.hold(Some(REACHED_WITHIN))? else { return Ok(()) };
+        let is_gated =
+            !self.source.has_exact_snapshots() && (entry.needs_exact_snapshot || entry.must_copy);
+        let is_alone = is_gated || locker.is_some();
+        let gated = Vec::from_iter((is_gated && locker.is_none()).then(|| entry.name.clone()));
+        let Some(place) = self.hold(Some(REACHED_WITHIN), is_alone.then_some(&gated))? else {
+            return Ok(());
+        };
+        self.turn.plan.tables[first].needs_exact_snapshot = false;
         let (deadline, mut next) = (Instant::now() + ROUND, Some(first));
         while let Some(index) = next.filter(|_| self.turn.plan.is_listed) {
-            if self.compare(index, &place, Some(deadline))? != Ended::Done || locker.is_some() {
+            if self.compare(index, &place, Some(deadline))? != Ended::Done || is_alone {
                 break;
             }
             let fits = |index: &usize| {
@@ -179,7 +190,9 @@ impl Comparer<'_> {
     fn finish_held(&mut self, is_full: bool) -> Result<Compared> {
         let end = self.source.end()?;
         self.replay_to(&end, false, None)?;
-        let Some(place) = self.hold(None)? else { bail!(STILL_WRITTEN) };
+        let is_gated = !self.source.has_exact_snapshots();
+        let gated = if is_gated { tables::names(self.source, "TRUE")? } else { Vec::new() };
+        let Some(place) = self.hold(None, Some(&gated))? else { bail!(STILL_WRITTEN) };
         self.turn.plan.list(self.source)?;
         for entry in self.turn.plan.tables.iter_mut().filter(|entry| is_full || entry.is_sequence) {
             entry.restart();
@@ -254,10 +267,23 @@ impl Comparer<'_> {
     }
 
     /// Takes a snapshot, and has the copy stop at its place. `None` if it is not there in time.
-    fn hold(&mut self, patience: Option<Duration>) -> Result<Option<Place>> {
+    ///
+    /// With `gated`, it will be used only for those tables and for ones that are locked already, and is exact on any server.
+    fn hold(
+        &mut self,
+        patience: Option<Duration>,
+        gated: Option<&[TableName]>,
+    ) -> Result<Option<Place>> {
         replication::pause(self.dir)?;
+        let wait = || (self.report)("waiting for a lock on the source");
+        let names = gated.filter(|names| !names.is_empty());
+        let locker = names
+            .map(|names| gate::close((self.address, self.programs), names, &wait))
+            .transpose()?;
         let (place, is_whole) = self.source.snapshot_between_xa()?;
-        self.turn.is_snapshot_whole = is_whole;
+        locker.map(|mut locker| locker.rows("UNLOCK TABLES")).transpose()?;
+        self.turn.is_snapshot_whole =
+            is_whole && (gated.is_some() || self.source.has_exact_snapshots());
         // The log has a transaction a moment before a snapshot does.
         let is_usable = Status::of(self.dir)?.applied() <= place
             && self.turn.plan.read.as_ref() <= Some(&place);
@@ -303,6 +329,10 @@ impl Comparer<'_> {
                 self.note_difference(message, &status.applied())?;
                 replication::resume(self.dir, Rigor::Skip, Some(place))?;
                 is_skipping = true;
+            } else if status.may_lack_accounts() {
+                replication::update_accounts(&status, self.address, self.dir)?;
+                let rigor = if is_skipping { Rigor::Skip } else { Rigor::Stop };
+                replication::resume(self.dir, rigor, (stops || is_skipping).then_some(place))?;
             } else if !status.is_replaying() {
                 replication::resume(self.dir, Rigor::Stop, stops.then_some(place))?;
             }
@@ -366,8 +396,10 @@ impl Comparer<'_> {
     }
 
     /// Definitions are not part of a snapshot, and a prepared transaction has locks in the copy.
-    fn may_repair(&mut self, table: &Table, place: &Place) -> Result<bool> {
-        self.source.rows(&format!("SELECT 1 FROM {} LIMIT 0", quoted(&table.name)))?;
+    fn may_repair(&mut self, index: usize, place: &Place) -> Result<bool> {
+        let entry = &mut self.turn.plan.tables[index];
+        entry.needs_exact_snapshot = !self.turn.is_snapshot_whole;
+        self.source.rows(&format!("SELECT 1 FROM {} LIMIT 0", quoted(&entry.name)))?;
         let is_calm =
             self.findings(place)?.is_some_and(|found| !found.has_ddl && !found.changes.is_opaque);
         Ok(is_calm
@@ -389,7 +421,7 @@ impl Comparer<'_> {
             let after = self.turn.plan.tables[index].after.clone();
             let chunk = table.chunk(self.source, after, CHUNK_ROWS)?;
             if !self.pair().is_equal(&table, &chunk)? {
-                if !self.may_repair(&table, place)? {
+                if !self.may_repair(index, place)? {
                     return Ok(Ended::Overtaken);
                 }
                 self.note_repair(index);
@@ -405,7 +437,7 @@ impl Comparer<'_> {
                 return Ok(Ended::Early);
             }
         }
-        if !self.may_repair(&table, place)? {
+        if !self.may_repair(index, place)? {
             return Ok(Ended::Overtaken);
         }
         self.note_repair(index);

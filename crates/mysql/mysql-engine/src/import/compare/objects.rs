@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use mysql::compare::{Sql, TableName, fields, quoted};
+use mysql::compare::{TableName, fields, quoted};
 
-use crate::import::tables::{self, listed};
+use crate::import::tables::{self, Session, listed};
 
 /// Drops the copy's tables that the source does not have, and returns their names.
 pub(super) fn drop_surplus(
-    local: &mut dyn Sql,
+    local: &mut dyn Session,
     wanted: &BTreeSet<&TableName>,
 ) -> Result<Vec<String>> {
     let all = tables::names(local, "TRUE")?;
@@ -25,7 +25,7 @@ pub(super) fn drop_surplus(
 
 /// Keeps the copy from giving out an `AUTO_INCREMENT` number that the source has used. The log lacks those of rows that
 /// were rolled back.
-pub(super) fn raise_counters(source: &mut dyn Sql, local: &mut dyn Sql) -> Result<()> {
+pub(super) fn raise_counters(source: &mut dyn Session, local: &mut dyn Session) -> Result<()> {
     let ours = counters(local)?;
     for (name, next) in counters(source)? {
         if ours.get(&name).is_some_and(|own| *own < next) {
@@ -38,10 +38,10 @@ pub(super) fn raise_counters(source: &mut dyn Sql, local: &mut dyn Sql) -> Resul
     Ok(())
 }
 
-fn counters(server: &mut dyn Sql) -> Result<BTreeMap<TableName, u64>> {
+fn counters(server: &mut dyn Session) -> Result<BTreeMap<TableName, u64>> {
     let sql = format!(
         "SELECT table_schema, table_name, auto_increment {} AND auto_increment IS NOT NULL",
-        tables::from_user_tables()
+        server.dialect().user_tables()
     );
     let parse = |row| {
         let [database, table, next] = fields(row)?;
@@ -50,17 +50,21 @@ fn counters(server: &mut dyn Sql) -> Result<BTreeMap<TableName, u64>> {
     server.rows(&sql)?.into_iter().map(parse).collect()
 }
 
-/// Compares views and triggers by name, because their text depends on the series.
-pub(super) fn compare(source: &mut dyn Sql, local: &mut dyn Sql) -> Result<()> {
+/// Compares views and triggers by name and by the dialect's fields. A view's text depends on the series.
+pub(super) fn compare(source: &mut dyn Session, local: &mut dyn Session) -> Result<()> {
     let mut different = BTreeSet::new();
+    let dialect = source.dialect();
     let views = format!(
-        "SELECT 'view', CONCAT(table_schema, '.', table_name) FROM information_schema.tables \
-         WHERE table_type = 'VIEW' AND {}",
-        tables::is_users()
+        "SELECT 'view', CONCAT(table_schema, '.', table_name), {} FROM information_schema.views WHERE {}",
+        dialect.comparison.of_view,
+        dialect.is_users()
     );
-    let triggers = "SELECT 'trigger', CONCAT(trigger_schema, '.', trigger_name), event_object_table \
-                    FROM information_schema.triggers WHERE trigger_schema <> 'sys'";
-    for sql in [&views, triggers] {
+    let triggers = format!(
+        "SELECT 'trigger', CONCAT(trigger_schema, '.', trigger_name), {} FROM information_schema.triggers WHERE {}",
+        dialect.comparison.of_trigger,
+        dialect.is_users_in("trigger_schema", "event_object_table")
+    );
+    for sql in [&views, &triggers] {
         let [theirs, ours] = [source.rows(sql)?, local.rows(sql)?].map(BTreeSet::from_iter);
         different.extend(
             theirs.symmetric_difference(&ours).map(|row| row[..row.len().min(2)].join(" ")),

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use super::log::Findings;
 use crate::import::remote::Place;
-use crate::import::{rows, tables};
+use crate::import::rows;
+use crate::import::tables::Session;
 
 const TABLE: &str = "mysql.sixfold_import";
 const CASCADES: &str = "SELECT unique_constraint_schema, referenced_table_name, constraint_schema, table_name \
     FROM information_schema.referential_constraints WHERE CONCAT(update_rule, delete_rule) RLIKE 'CASCADE|SET'";
-/// Through these, a statement changes tables that it does not name.
-const HAS_PROGRAMS: &str = "SELECT EXISTS (SELECT 1 FROM mysql.proc WHERE db NOT IN ('sys', 'mysql') AND type <> 'PROCEDURE') \
-    OR EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema <> 'sys') OR EXISTS (SELECT 1 FROM \
+/// Through these and through stored functions, a statement changes tables that it does not name.
+const HAS_PROGRAMS: &str = "EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema <> 'sys') OR EXISTS (SELECT 1 FROM \
     information_schema.tables WHERE table_type = 'VIEW' AND table_schema NOT IN ('sys', 'mysql'))";
 
 /// One of the source's tables.
@@ -42,6 +42,9 @@ pub(super) struct Entry {
     is_suspect: bool,
     /// Whether it is known to differ, or was not copied to its end.
     pub must_copy: bool,
+    /// Whether it has differed in a snapshot that may have lacked its last transactions.
+    #[serde(default)]
+    pub needs_exact_snapshot: bool,
 }
 
 impl Entry {
@@ -107,7 +110,7 @@ impl Plan {
     }
 
     /// Takes the source's list of tables, and keeps what is known of each.
-    pub fn list(&mut self, source: &mut dyn Sql) -> Result<()> {
+    pub fn list(&mut self, source: &mut dyn Session) -> Result<()> {
         let mut children = BTreeMap::<TableName, Vec<TableName>>::new();
         for row in source.rows(CASCADES)? {
             let [parent_database, parent, database, table] = fields(row)?;
@@ -117,7 +120,7 @@ impl Plan {
             self.tables.drain(..).map(|entry| (entry.name.clone(), entry)).collect();
         let sql = format!(
             "SELECT table_schema, table_name, table_type, engine, data_length {}",
-            tables::from_user_tables()
+            source.dialect().user_tables()
         );
         for row in source.rows(&sql)? {
             let [database, table, kind, engine, bytes] = fields(row)?;
@@ -140,7 +143,10 @@ impl Plan {
                 .for_each(|name| *ancestors.entry(name).or_default() += 1);
         }
         self.tables.sort_by_key(|entry| ancestors.get(&entry.name).copied());
-        self.has_programs = source.rows(HAS_PROGRAMS)?.concat() == ["1"];
+        let functions = source.dialect().comparison.functions;
+        self.has_programs =
+            source.rows(&format!("SELECT EXISTS ({functions}) OR {HAS_PROGRAMS}"))?.concat()
+                == ["1"];
         self.is_listed = true;
         Ok(())
     }

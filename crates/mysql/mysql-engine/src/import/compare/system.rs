@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use mysql::compare::{Chunk, Column, Sql as _, Table, quoted};
 use mysql::programs::Programs;
 
-use crate::import::connect_to_copy;
 use crate::import::dump::{self, Loader};
+use crate::import::local::connect_to_copy;
 use crate::import::remote::{Remote, Wait};
-use crate::import::rows::{self, BEFORE_LOADING, Load, STAGE};
-use crate::import::tables::{COMPARED, SystemTable};
+use crate::import::rows::{self, Load, STAGE};
+use crate::import::tables::{Session as _, SystemTable};
 
 /// An account's privileges and login, without the release that has written them.
 const ACCOUNT: &str = "JSON_REMOVE(`Priv`, '$.version_id')";
@@ -39,8 +39,7 @@ impl SystemPair {
         }
         let checksum = self.table.checksum(&Chunk::default(), columns.iter())?;
         let query = format!("{checksum} AND {}", self.system.rows);
-        let mut local = connect_to_copy(dir)?;
-        local.query(mysql::compare::SETTINGS)?;
+        let mut local = connect_to_copy(dir)?.for_comparing()?;
         source.send(&query)?;
         let ours = local.rows(&query);
         Ok(source.receive()? == ours?)
@@ -58,7 +57,7 @@ impl SystemPair {
         let added = self.added_columns(dir)?;
         let mut loader = Loader::start(programs, dir, wait)?;
         let load: Load<'_> = &mut |line| loader.load(line);
-        load(BEFORE_LOADING.as_bytes())?;
+        load(source.dialect().loading.before_rows.as_bytes())?;
         if added.is_empty() {
             load(format!("DELETE FROM {name} WHERE {condition};").as_bytes())?;
             rows::copy_where(source, &self.table, condition, load)?;
@@ -126,7 +125,7 @@ impl SystemPair {
 
 pub(super) fn differing(source: &mut Remote, dir: &Path) -> Result<Vec<SystemPair>> {
     let mut found = Vec::new();
-    for system in &COMPARED {
+    for system in source.dialect().system.compared {
         let name = ("mysql".to_owned(), system.name.to_owned());
         let Some(table) = Table::describe(source, &name)? else { continue };
         let pair = SystemPair { table, system };

@@ -8,38 +8,13 @@ use mysql::programs::Programs;
 use mywire::quote;
 
 use crate::import::dump::{self, Loader};
+use crate::import::local::{Local, connect_to_copy};
 use crate::import::remote::Remote;
 use crate::import::replication::Lasting;
-use crate::import::rows::{self, BEFORE_LOADING};
-use crate::import::{connect_to_copy, defaults};
+use crate::import::tables::Session as _;
+use crate::import::{defaults, rows};
 
 pub(super) const CHUNK_ROWS: u64 = 20_000;
-/// The parts of a definition that depend on neither engine nor series: a view, its fields and a condition for its rows.
-const DEFINITION: [(&str, &str, &str); 4] = [
-    (
-        "columns",
-        // A type may end with a comment on its storage format, and 10.5 calls utf8mb3 utf8.
-        "column_name, SUBSTRING_INDEX(column_type, ' /*', 1), REPLACE(collation_name, 'utf8mb3', 'utf8'), \
-         is_nullable, column_default, extra, generation_expression",
-        "TRUE",
-    ),
-    (
-        "statistics",
-        "index_name, non_unique, seq_in_index, column_name, sub_part",
-        "column_name <> 'row_end'",
-    ),
-    (
-        "partitions",
-        "partition_name, subpartition_name, partition_method, partition_expression, partition_description",
-        // The server adds partitions for history by itself.
-        "partition_method <> 'SYSTEM_TIME'",
-    ),
-    (
-        "key_column_usage",
-        "column_name, referenced_table_name, referenced_column_name",
-        "referenced_table_name IS NOT NULL",
-    ),
-];
 
 /// The source's snapshot, and the copy at the same place.
 pub(super) struct Pair<'a> {
@@ -51,10 +26,8 @@ pub(super) struct Pair<'a> {
 }
 
 impl Pair<'_> {
-    fn local(&self) -> Result<mywire::Client<std::os::unix::net::UnixStream>> {
-        let mut session = connect_to_copy(self.dir)?;
-        session.query(mysql::compare::SETTINGS)?;
-        Ok(session)
+    fn local(&self) -> Result<Local> {
+        connect_to_copy(self.dir)?.for_comparing()
     }
 
     /// Whether the copy has a table with the same columns, defaults, indexes, partitions and foreign keys.
@@ -65,14 +38,14 @@ impl Pair<'_> {
             return Ok(false);
         }
         let (database, name) = &table.name;
-        let checksums = DEFINITION.map(|(view, fields, condition)| {
+        let this = format!("table_schema = {} AND table_name = {}", quote(database), quote(name));
+        let checksums = local.dialect().comparison.definition.iter().map(|(view, fields, condition)| {
             format!(
-                "(SELECT SUM(CRC32(CONCAT_WS(',', {fields}))) FROM information_schema.{view} \
-                 WHERE table_schema = {} AND table_name = {} AND {condition})",
-                quote(database),
-                quote(name)
+                "(SELECT CAST(SUM(CRC32(CONCAT_WS(',', {fields}))) AS CHAR) FROM information_schema.{view} \
+                 WHERE {this} AND {condition})"
             )
         });
+        let checksums: Vec<_> = checksums.collect();
         Ok(self.agrees(&format!("SELECT {}", checksums.join(", ")))?
             && defaults::agree(self.source, &mut local, &table.name)?)
     }
@@ -115,7 +88,7 @@ impl Pair<'_> {
             table.condition(chunk)?
         );
         let copied = self.load(&table.name, |source, load| {
-            load(BEFORE_LOADING.as_bytes())?;
+            load(source.dialect().loading.before_rows.as_bytes())?;
             load(delete.as_bytes())?;
             rows::copy(source, table, chunk, load)?;
             load(b"COMMIT;")
@@ -147,8 +120,8 @@ impl Pair<'_> {
         }
         Err(anyhow!(Lasting(format!(
             "table {name} differs from the source's in {}, also after it was copied again. If that is a generated column, \
-             recompute it on the source with ALTER TABLE {name} FORCE, ALGORITHM = COPY. If it is an ENUM or a SET with an emoji, \
-             make it a VARCHAR there. Then run this command again",
+             recompute it on the source with ALTER TABLE {name} FORCE, ALGORITHM = COPY, or make it an ordinary column if the two \
+             series compute it differently. If it is an ENUM or a SET with an emoji, make it a VARCHAR there. Then run this command again",
             columns.join(", ")
         ))))
     }

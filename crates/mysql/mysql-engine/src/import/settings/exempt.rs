@@ -2,7 +2,9 @@
 //!
 //! Names are separated by spaces, and a `*` at either end stands for any text.
 
-/// The reason, and the names. Those that Sixfold fixes or reserves have their reasons in [`mysql::settings`].
+use crate::import::dialect;
+
+/// The reason, and the names. A dialect may have more. Those that Sixfold fixes or reserves have their reasons in [`mysql::settings`].
 const NEVER_COMPARED: [(&str, &str); 9] = [
     (
         "they describe the server's build and its host, and nobody sets them",
@@ -68,9 +70,6 @@ const NEVER_COMPARED: [(&str, &str); 9] = [
 /// Their defaults differ between releases, without a change of results. Either side must have chosen another value.
 const COMPARED_IF_CHOSEN: &str = "optimizer_* histogram_* old_mode session_track_system_variables";
 
-/// A cluster cannot have these, but a user must hear that the source has.
-const ALWAYS_COMPARED: &str = "init_file innodb_encrypt_tables";
-
 fn is_among(patterns: &str, name: &str) -> bool {
     patterns.split(' ').any(|pattern| {
         match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
@@ -81,14 +80,16 @@ fn is_among(patterns: &str, name: &str) -> bool {
     })
 }
 
-/// Whether a cluster takes a value of the user's choice for this option.
-pub(super) fn is_settable(option: &str) -> bool {
-    mysql::settings::check(option, "any value").is_ok()
+/// Whether a cluster of this series takes a value of the user's choice for this option.
+pub(super) fn is_settable(series: &str, option: &str) -> bool {
+    mysql::settings::check_for(series, option, "any value").is_ok()
 }
 
-pub(super) fn is_compared(option: &str) -> bool {
-    let is_exempt = NEVER_COMPARED.iter().any(|(_, names)| is_among(names, option));
-    is_among(ALWAYS_COMPARED, option) || is_settable(option) && !is_exempt
+pub(super) fn is_compared(series: &str, option: &str) -> bool {
+    let settings = &dialect::of_version(series).settings;
+    let mut exempt = NEVER_COMPARED.iter().chain(settings.never_compared);
+    let is_exempt = exempt.any(|(_, names)| is_among(names, option));
+    is_among(settings.always_compared, option) || is_settable(series, option) && !is_exempt
 }
 
 pub(super) fn is_compared_only_if_chosen(option: &str) -> bool {

@@ -9,12 +9,13 @@ mod exempt;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use mysql::compare::{TableName, fields};
 use registry::Parameters;
 
+use super::dialect;
 use super::remote::Remote;
-use super::tables::{listed, quoted_names};
+use super::tables::{Session as _, listed, quoted_names};
 
 const STOPWORD_TABLES: [&str; 2] =
     ["innodb_ft_server_stopword_table", "innodb_ft_user_stopword_table"];
@@ -44,12 +45,6 @@ const STORED: [(&str, Dependents); 9] = [
     ("default_week_format", Dependents::Generated("week[(]")),
     ("default_regex_flags", Dependents::Generated("regexp")),
     ("lc_time_names", Dependents::Generated("(dayname|monthname|date_format)[(]")),
-];
-
-/// The values with which a later release behaves like one that does not have the variable yet.
-const BEFORE_IT_EXISTED: [(&str, &str); 2] = [
-    ("innodb_snapshot_isolation", "OFF"),
-    ("character_set_collations", "utf8mb4=utf8mb4_general_ci,utf8mb3=utf8mb3_general_ci"),
 ];
 
 impl Dependents {
@@ -83,10 +78,7 @@ fn option_of(variable: &str) -> &str {
 }
 
 fn read(remote: &mut Remote) -> Result<Variables> {
-    let rows = remote.rows(
-        "SELECT LOWER(variable_name), IFNULL(global_value, ''), IFNULL(default_value, '') \
-         FROM information_schema.system_variables WHERE variable_scope <> 'SESSION ONLY'",
-    )?;
+    let rows = remote.rows(remote.dialect().settings.variables)?;
     let parse = |row| {
         let [name, value, default] = fields(row)?;
         Ok((option_of(&name).to_owned(), Variable { value, default }))
@@ -96,10 +88,14 @@ fn read(remote: &mut Remote) -> Result<Variables> {
 
 /// The options with which the copy's server stores what the source does.
 pub(super) fn for_copy(remote: &mut Remote) -> Result<Vec<String>> {
-    let source = read(remote)?;
-    let values = STORED.iter().filter_map(|(name, _)| Some((name, &source.get(*name)?.value)));
-    let given = values.filter(|(_, value)| !value.is_empty());
-    Ok(given.map(|(name, value)| format!("--set={name}={value}")).collect())
+    let (source, settings) = (read(remote)?, &remote.dialect().settings);
+    let names =
+        STORED.iter().map(|(name, _)| name).chain(settings.of_access.iter().map(|(name, _)| name));
+    let values = names.filter_map(|name| Some((name, &source.get(*name)?.value)));
+    let given = values
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| format!("{name}={value}"));
+    Ok(given.chain((settings.of_copy)()).map(|setting| format!("--set={setting}")).collect())
 }
 
 /// The tables from which new full-text indexes take their stopwords. They may not exist.
@@ -112,6 +108,7 @@ pub(super) fn stopword_tables(remote: &mut Remote) -> Result<Vec<TableName>> {
 /// What the cluster's servers will run with.
 #[derive(Default)]
 struct Target {
+    series: String,
     /// Of the server's options, and of the cluster's other parameters, such as those of plugins.
     values: BTreeMap<String, String>,
     /// The names of the cluster's parameters.
@@ -125,6 +122,12 @@ fn is_formula(value: &str) -> bool {
         || ["LEAST(", "GREATEST(", "SUM(", "LOG("].iter().any(|start| upper.starts_with(start))
 }
 
+/// The abbreviation, for a server whose help does not have it.
+fn zone_of_host() -> String {
+    let said = std::process::Command::new("date").arg("+%Z").output().map(|output| output.stdout);
+    String::from_utf8_lossy(&said.unwrap_or_default()).trim().to_owned()
+}
+
 impl Target {
     /// The server's help lists its options' values, in their usual spelling, after it has read the given ones.
     fn new(series: &str, parameters: &Parameters, source: &Variables) -> Result<Target> {
@@ -134,10 +137,12 @@ impl Target {
         let chosen = given.iter().map(|(name, _)| bare(name)).collect();
         let mut values: BTreeMap<_, _> =
             defaults.into_iter().chain(given).map(|(name, value)| (bare(&name), value)).collect();
+        let dialect = dialect::of_version(series);
+        let later =
+            dialect.settings.before_it_existed.iter().chain(&dialect.settings.optional_login);
         let is_passed = |(name, value): &(&String, &String)| {
-            let is_known =
-                source.contains_key(*name) || BEFORE_IT_EXISTED.iter().any(|(new, _)| new == name);
-            is_known && exempt::is_compared(name) && !is_formula(value)
+            let is_known = source.contains_key(*name) || later.clone().any(|(new, _)| new == name);
+            is_known && exempt::is_compared(series, name) && !is_formula(value)
         };
         let passed = values.iter().filter(is_passed);
         let options: Vec<_> =
@@ -145,8 +150,13 @@ impl Target {
         let help = crate::defaults::help(series, &options)?.stdout;
         let help = String::from_utf8_lossy(&help);
         let (_, table) = help.split_once("-----\n").with_context(|| {
-            format!("MariaDB {series} does not accept the cluster's parameters")
+            format!("{} {series} does not accept the cluster's parameters", dialect.name)
         })?;
+        // Without a data directory, MySQL's help is wrong about this option.
+        let permanent = dialect
+            .settings
+            .permanent
+            .map(|name| (name.to_owned(), values.get(name).map_or("0", |value| value).to_owned()));
         for line in table.lines().take_while(|line| !line.is_empty()) {
             let (name, value) = line.split_once(' ').unwrap_or((line, ""));
             let known = values.entry(name.replace('-', "_")).or_default();
@@ -154,7 +164,9 @@ impl Target {
                 value.trim().clone_into(known);
             }
         }
-        let mut target = Target { values, chosen };
+        values.extend(permanent);
+        values.entry("system_time_zone".to_owned()).or_insert_with(zone_of_host);
+        let mut target = Target { series: series.to_owned(), values, chosen };
         if let Some(collation) = target.implied_collation() {
             target.values.insert("collation_server".to_owned(), collation);
         }
@@ -216,10 +228,12 @@ struct Differences {
 impl Differences {
     fn new(source: &Variables, target: &Target) -> Differences {
         let mut found = Differences::default();
-        for (name, variable) in source.iter().filter(|(name, _)| exempt::is_compared(name)) {
+        for (name, variable) in
+            source.iter().filter(|(name, _)| exempt::is_compared(&target.series, name))
+        {
             found.add(name, variable, target);
         }
-        for (name, value) in BEFORE_IT_EXISTED {
+        for &(name, value) in dialect::of_version(&target.series).settings.before_it_existed {
             if !source.contains_key(name) && target.values.contains_key(name) {
                 found.add(
                     name,
@@ -246,7 +260,7 @@ impl Differences {
         if is_default && exempt::is_compared_only_if_chosen(name) && !target.chosen.contains(name) {
             return;
         }
-        match target.values.get(name).filter(|_| exempt::is_settable(name)) {
+        match target.values.get(name).filter(|_| exempt::is_settable(&target.series, name)) {
             None if is_default => {}
             None => self.others.push(name.to_owned()),
             Some(own) if is_formula(own) || canonical(own) == canonical(value) => {}
@@ -280,11 +294,7 @@ fn as_options<'a>(parameters: impl IntoIterator<Item = (&'a String, &'a String)>
 
 /// The plugins that the source loads by an option, which no variable shows. Compression is dropped, with its providers.
 fn plugins_of_options(remote: &mut Remote, target: &Target) -> Result<Vec<String>> {
-    let mut libraries = remote.column(
-        "SELECT DISTINCT plugin_library FROM information_schema.plugins WHERE plugin_status = 'ACTIVE' \
-         AND plugin_type <> 'ENCRYPTION' AND plugin_library NOT LIKE 'provider%' \
-         AND BINARY plugin_library NOT IN (SELECT BINARY dl FROM mysql.plugin) ORDER BY 1",
-    )?;
+    let mut libraries = remote.column(remote.dialect().settings.plugins)?;
     let loaded = ["plugin_load", "plugin_load_add"].map(|name| target.values.get(name));
     libraries.retain(|library| {
         let name = library.trim_end_matches(".so");
@@ -294,6 +304,51 @@ fn plugins_of_options(remote: &mut Remote, target: &Target) -> Result<Vec<String
         !is_implied && !loaded.iter().flatten().any(|list| list.contains(name))
     });
     Ok(libraries)
+}
+
+/// The option for the login method that a server has only on request, with the accounts that use it, if the target has
+/// that method turned off. Fails if it does not have it at all.
+fn missing_login(
+    remote: &mut Remote,
+    target: &Target,
+) -> Result<Option<(&'static str, Vec<String>)>> {
+    let dialect = remote.dialect();
+    let Some((method, users)) = dialect.settings.optional_login else { return Ok(None) };
+    let (accounts, value) = (remote.column(users)?, target.values.get(method));
+    ensure!(
+        accounts.is_empty() || value.is_some(),
+        "{} {} does not have {method}, so these accounts could not log in: {}; on the source, give each its password again \
+         with ALTER USER ... IDENTIFIED WITH caching_sha2_password BY ..., or lock it",
+        dialect.name,
+        target.series,
+        listed(&accounts)
+    );
+    let is_off = value.is_some_and(|value| canonical(value) != canonical("ON"));
+    Ok((is_off && !accounts.is_empty()).then_some((method, accounts)))
+}
+
+/// Fails if the source has accounts that no server of this series lets in.
+pub(super) fn check_logins(remote: &mut Remote, series: &str) -> Result<()> {
+    missing_login(remote, &Target::new(series, &Parameters::new(), &Variables::new())?).map(drop)
+}
+
+/// The parameters without which accounts would have other access than on the source, and those accounts; empty if none are needed.
+fn needed_for_access(remote: &mut Remote, target: &Target, found: &Differences) -> Result<String> {
+    let (mut needed, mut accounts) = (Parameters::new(), BTreeSet::new());
+    for (name, dependents) in remote.dialect().settings.of_access {
+        let Some(value) = found.settable.get(*name) else { continue };
+        let dependents = remote.column(dependents)?;
+        needed.extend((!dependents.is_empty()).then(|| ((*name).to_owned(), value.clone())));
+        accounts.extend(dependents);
+    }
+    if let Some((method, users)) = missing_login(remote, target)? {
+        needed.insert(method.to_owned(), "ON".to_owned());
+        accounts.extend(users);
+    }
+    if needed.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!("{} (for {})", as_options(&needed), listed(&Vec::from_iter(accounts))))
 }
 
 /// Returns pairs of a warning and what it applies to, which may be nothing. `parameters` are those of the cluster, if
@@ -320,7 +375,24 @@ pub(super) fn compare(
          queries would give wrong results without any error; first run `sixfold cluster modify` with {needed}, and \
          reboot the instances"
     );
+    let for_access = needed_for_access(remote, &target, &found)?;
+    ensure!(
+        for_access.is_empty() || parameters.is_none(),
+        "with the cluster's settings, accounts could not log in or would have other rights; first run \
+         `sixfold cluster modify` with {for_access}, and reboot the instances"
+    );
+    let permanent =
+        remote.dialect().settings.permanent.filter(|name| target.chosen.contains(*name));
+    if let Some(name) = permanent.filter(|name| found.settable.contains_key(*name)) {
+        bail!(
+            "the cluster has another {name} than the source, and would not start on the copy; import into another --volume"
+        );
+    }
     Ok(vec![
+        (
+            "accounts cannot log in, or have other rights than on the source, unless every server on the volume has",
+            for_access,
+        ),
         ("settings are not imported; give the cluster", as_options(&found.settable)),
         (
             "full-text indexes and generated columns are built with the source's settings, and give wrong results \
@@ -419,7 +491,7 @@ mod tests {
             ("sql_mode", "ONLY_FULL_GROUP_BY,STRICT_ALL_TABLES", ""),
             ("time_zone", "+09:00", "SYSTEM"),
         ]);
-        for programs in crate::programs::installed() {
+        for programs in crate::programs::installed().filter(|found| found.name() == "MariaDB") {
             let differences = |parameters: &Parameters| {
                 let target = Target::new(programs.series(), parameters, &source)?;
                 anyhow::Ok(Differences::new(&source, &target).settable)
