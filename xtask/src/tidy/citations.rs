@@ -14,7 +14,6 @@ const AMBIGUOUS: &[(&str, usize)] = &[
     ("crates/mysql/mysql-shim/src/clients.rs", 2),
     ("crates/mysql/mysql-shim/src/io.rs", 1),
     ("crates/mysql/mysql-shim/src/lib.rs", 1),
-    ("crates/mysql/mysql-shim/src/sessions/drain.rs", 1),
     ("crates/mysql/mysql-shim/src/sessions/notes.rs", 1),
     ("crates/mysql/mysql-shim/src/sessions/positions.rs", 1),
     ("crates/mysql/mysql-shim/src/sessions/refusals.rs", 1),

@@ -1,5 +1,5 @@
 //! Closes the connections of a replica's server that has been replaced, never during a statement or `LOCK TABLES`. One
-//! that still follows leaves transactions alone (rule M13), and one that does not only those with a snapshot (rule M20).
+//! that still follows leaves transactions alone (`mysql` M13), and one that does not only those with a snapshot (`mysql` M20).
 
 use std::cell::Cell;
 use std::ffi::c_int;

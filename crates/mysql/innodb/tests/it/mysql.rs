@@ -32,7 +32,8 @@ fn counter(table: u8, version: u8, value: u8) -> [u8; 5] {
 #[test]
 fn a_record_of_an_unknown_type_is_named() {
     for kind in [3, 48, 77] {
-        let outcome = Records::new(&[kind, 5, 3, 0, 0]).next();
+        let record = [kind, 5, 3, 0, 0];
+        let outcome = Records::new(&record).next();
         assert!(
             matches!(outcome, Some(Err(Error::Unsupported(what))) if what.contains(&kind.to_string()))
         );

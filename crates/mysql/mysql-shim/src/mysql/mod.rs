@@ -2,12 +2,13 @@
 //!
 //! It adds built-in `plugins` and locks `variables`. Through one of those plugins, `events` follows each command and
 //! statement of a `session`, and calls the others: `refusals` on every server, `notes` on a writer, and `reader` and `peers`
-//! on a replica. `errors` sees what the server reports. `aurora` has what Aurora's clients look for, and adds its `rows`
+//! on a replica, where `generated` keeps the writer's values of stored generated columns. `errors` sees what the server reports. `aurora` has what Aurora's clients look for, and adds its `rows`
 //! to a table. `service` runs the daemon's own sessions, which can take a `snapshot` at a known place of the binary log.
 
 mod aurora;
 mod errors;
 pub mod events;
+mod generated;
 mod notes;
 mod peers;
 mod plugins;

@@ -12,11 +12,11 @@ use mysql_seam::peers::Caller;
 use mywire::packet::ServerError;
 use mywire::server::{Column, Reply};
 
-use super::{errors, peers, plugins, snapshot};
+use super::{errors, generated, peers, plugins, snapshot};
 use crate::admin_socket::{self, Sql};
 use crate::server::symbols::{functions, required};
 use crate::shim::{self, Shim};
-use crate::support::spawn;
+use crate::support::{fatal, spawn};
 
 type Handle = *mut c_void;
 
@@ -27,7 +27,7 @@ const CAPABILITIES: c_ulong = 0x200 | 0x1_0000 | 0x2_0000;
 /// The global values are the user's.
 const SETTINGS: &[u8] = b"SET NAMES utf8mb4, sql_mode = '', autocommit = 1, completion_type = 0, transaction_read_only = 0, \
     max_execution_time = 0, sql_big_selects = 1, sql_safe_updates = 0, sql_select_limit = 18446744073709551615, \
-    sql_log_off = 1, sql_require_primary_key = 0, default_storage_engine = InnoDB";
+    sql_log_off = 1, sql_require_primary_key = 0, default_storage_engine = InnoDB, default_tmp_storage_engine = InnoDB";
 
 #[repr(C)]
 struct Query {
@@ -280,18 +280,31 @@ pub fn start(shim: &'static Shim) {
             ipc::sys::sleep(2);
         }
         errors::install();
+        if shim.setup.is_replica {
+            with_session(|session| {
+                session.query(generated::SAMPLE);
+                generated::install(session.thread());
+            })
+            .unwrap_or_else(|| fatal("cannot open a session"));
+        }
         admin_socket::accept_all(shim, run)
     });
 }
 
 fn run(shim: &Shim, socket: UnixStream) {
+    let release = std::env::var(mysql_seam::RELEASE).unwrap_or_default();
+    with_session(|session| admin_socket::serve(shim, &socket, &release, session).ok()); // the client has gone
+}
+
+/// Gives `work` a session with all privileges. `None` if the server opens none, as when it is stopping.
+fn with_session<T>(work: impl FnOnce(&mut Session) -> T) -> Option<T> {
     // SAFETY: the calls are in the order that the service asks for, and the session stays on this thread.
     unsafe {
         if is_available() == 0 || begin_thread(plugins::HANDLE.load(SeqCst)) != 0 {
-            return;
+            return None;
         }
-        let (mut session, mut privileges) =
-            (Session(open(null_mut(), null_mut(), true)), null_mut());
+        let (mut session, mut privileges, mut result) =
+            (Session(open(null_mut(), null_mut(), true)), null_mut(), None);
         if !session.0.is_null() {
             if !privileges_of(thread_of(session.0), &mut privileges) {
                 grant_everything(privileges, c"sixfold".as_ptr(), c"localhost".as_ptr());
@@ -299,11 +312,11 @@ fn run(shim: &Shim, socket: UnixStream) {
                 assign_user(privileges, c"sixfold".as_ptr(), c"sixfold".count_bytes());
                 audit(thread_of(session.0));
                 session.run(SETTINGS);
-                let release = std::env::var(mysql_seam::RELEASE).unwrap_or_default();
-                admin_socket::serve(shim, &socket, &release, &mut session).ok(); // the client has gone
+                result = Some(work(&mut session));
             }
             close(session.0);
         }
         end_thread();
+        result
     }
 }

@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_uint};
 
 use super::symbols::required;
-use super::tables::read;
+use super::tables::{read, try_write};
 use crate::support::fatal;
 
 /// In a class's table of virtual methods, the words before the first method.
@@ -41,6 +41,27 @@ impl Method {
     pub unsafe fn of<T: Copy>(self, object: usize) -> T {
         // SAFETY: the caller's promise.
         unsafe { std::mem::transmute_copy(&read(read(object, 0), self.0)) }
+    }
+}
+
+/// Has a class call `ours` in place of one of its methods, which it returns.
+///
+/// # Safety
+/// `T` is the method's type, and no thread is calling it.
+pub unsafe fn replace_method<T: Copy>(class: &CStr, function: &CStr, ours: T) -> T {
+    let address = methods_of(class) + Method::find(class, function).0 * size_of::<usize>();
+    // SAFETY: the caller's promises. A table that cannot be written lies among constants, which are protected again.
+    unsafe {
+        let (ours, page_bytes) =
+            (std::mem::transmute_copy(&ours), libc::sysconf(libc::_SC_PAGESIZE) as usize);
+        let page = std::ptr::with_exposed_provenance_mut(address - address % page_bytes);
+        let protect = |how| (libc::mprotect(page, page_bytes, how) == 0).then_some(());
+        let is_written = try_write(address, ours).or_else(|| {
+            protect(libc::PROT_READ | libc::PROT_WRITE)?;
+            try_write(address, ours).and(protect(libc::PROT_READ))
+        });
+        is_written.unwrap_or_else(|| fatal(&format!("cannot replace {function:?}")));
+        required(function)
     }
 }
 

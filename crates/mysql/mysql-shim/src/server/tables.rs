@@ -40,7 +40,7 @@ pub struct Layout {
 impl Layout {
     /// For the handler of an open [`SAMPLE`]. `is_column_reference` recognizes the expression `id`.
     pub fn find(handler: usize, is_column_reference: impl Fn(usize) -> bool) -> Option<Layout> {
-        let table = try_read::<{ TABLE_AT + 1 }>(handler)?[TABLE_AT];
+        let table = table_of_handler(handler)?;
         let words = try_read::<SEARCHED>(table).filter(|words| words[HANDLER_AT] == handler)?;
         let in_formulas = |kept, computed| {
             let kept = try_read::<SEARCHED_IN_FORMULA>(kept)?;
@@ -114,6 +114,11 @@ impl Layout {
             (old..old + old.saturating_sub(new)).contains(&read(column, VALUE_AT))
         }
     }
+}
+
+/// What the object at this address names as its table, if it is a handler of either server.
+pub fn table_of_handler(handler: usize) -> Option<usize> {
+    Some(try_read::<{ TABLE_AT + 1 }>(handler)?[TABLE_AT])
 }
 
 /// # Safety

@@ -75,12 +75,17 @@ const SCHEMA: &str = "CREATE DATABASE f; USE f; CREATE TABLE prices (id INT PRIM
     CREATE TABLE days (id INT PRIMARY KEY, at TIMESTAMP, n INT, day DATE AS (DATE(at)) STORED, part DECIMAL(12, 8) AS (n / 7) STORED);
     INSERT INTO child VALUES (1, 1), (2, 2)";
 /// Scripts that a replica could get wrong, and whether it may start another server for them.
-const KNOWN: [(&str, bool); 11] = [
+const KNOWN: [(&str, bool); 12] = [
     (
         "SET time_zone = '+09:00', div_precision_increment = 1; INSERT INTO days (id, at, n) VALUES (1, '2026-03-02 01:00:00', 1)",
         false,
     ),
     ("SET binlog_row_image = MINIMAL; UPDATE days SET id = 2", false),
+    (
+        "BEGIN; INSERT INTO parent VALUES (3); SET time_zone = '+13:00'; INSERT INTO days (id, at) VALUES (3, '2026-03-02 01:00:00'); \
+         UPDATE days SET at = '2026-04-02 01:00:00' WHERE id = 2; COMMIT",
+        false,
+    ),
     ("SET binlog_row_image = MINIMAL; REPLACE INTO prices (id, price) VALUES (1, 80)", false),
     ("DELETE FROM parent WHERE id = 1", false),
     (
