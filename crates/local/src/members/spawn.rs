@@ -55,6 +55,11 @@ impl Member {
             "SIXFOLD_SHIM",
             "SIXFOLD_LOG_FILE",
             "SIXFOLD_MARIADBD",
+            "SIXFOLD_MARIADBD_10_11",
+            "SIXFOLD_MARIADBD_11_8",
+            "SIXFOLD_MYSQLD",
+            "SIXFOLD_MYSQLD_8_4",
+            "SIXFOLD_MYSQLD_9_7",
             "SIXFOLD_MYSQL_SHIM",
         ]
         .map(String::from)

@@ -97,12 +97,7 @@ fn start(context: &Context, caller: &Caller, command: RemoteCommand) -> anyhow::
         .env_clear()
         .env("PATH", SYSTEMD_PATH)
         .env(ACTOR_VARIABLE, format!("{identity} at {}", caller.address.ip()));
-    // They say where the database servers are installed.
-    command.envs(
-        std::env::vars().filter(|(name, _)| {
-            name.starts_with("SIXFOLD_PG") || name.starts_with("SIXFOLD_MARIADB")
-        }),
-    );
+    command.envs(std::env::vars().filter(|(name, _)| locates_a_server(name)));
     if let Some(user) = service_user() {
         command.uid(user.uid).gid(user.gid);
     }
@@ -189,4 +184,22 @@ fn poll(caller: &Caller, Poll { id, interrupt }: &Poll) -> anyhow::Result<Output
         process.signal(Signal::INT)?;
     }
     Ok(output)
+}
+
+/// Whether this environment variable says where a database server is installed.
+fn locates_a_server(name: &str) -> bool {
+    ["SIXFOLD_PG", "SIXFOLD_MARIADB", "SIXFOLD_MYSQLD"].iter().any(|start| name.starts_with(start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_finds_every_server_and_gets_no_password() {
+        for name in ["SIXFOLD_PG18_BIN", "SIXFOLD_MARIADBD_11_8", "SIXFOLD_MYSQLD_8_4"] {
+            assert!(locates_a_server(name), "{name}");
+        }
+        assert!(!locates_a_server("SIXFOLD_MYSQL_PASSWORD"));
+    }
 }
