@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`ranks`] (who may depend on whom), [`cycles`] (the same within a crate), [`sources`] (headers, sizes, purity),
 //! [`size_ratchet`] (files that are too long, and may only shrink), [`aws_examples`] (no example addresses Amazon),
-//! [`engine_names`] (who may know which engine it has), [`quorums`] (only `quorum` counts members),
+//! [`engine_names`] (who may know which engine it has), [`dialects`] (the same for MariaDB and MySQL), [`quorums`] (only `quorum` counts members),
 //! [`durable_writes`] (files survive a loss of power), [`simulated`] (the management code can be simulated),
 //! [`model`] (it uses typed clusters and one request path), [`citations`] (cited rules exist).
 //! [`product_code`] leaves out comments and unit tests for them.
@@ -10,6 +10,7 @@
 mod aws_examples;
 mod citations;
 mod cycles;
+mod dialects;
 mod durable_writes;
 mod engine_names;
 mod model;
@@ -45,6 +46,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<String>> {
         let name = file.strip_prefix(root).unwrap_or(&file).display().to_string();
         complaints.extend(sources::check(&name, &text));
         complaints.extend(engine_names::check(&name, &text));
+        complaints.extend(dialects::check(&name, &text));
         if !text.starts_with(GENERATED) {
             sizes.push((name.clone(), text.lines().count()));
         }
