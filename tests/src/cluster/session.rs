@@ -1,9 +1,12 @@
 //! Sessions with either engine, for tests that ask the same of both.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use postgres::{NoTls, SimpleQueryMessage};
 
 /// A machine without power closes no connection.
@@ -53,12 +56,15 @@ impl Endpoint {
 
     fn connect_to(&self, address: SocketAddr) -> Result<Session> {
         if self.engine == Engine::MariaDb {
-            let stream = TcpStream::connect_timeout(&address, SILENT_FOR)?;
-            rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
-            rustix::net::sockopt::set_tcp_keepidle(&stream, SILENT_FOR / 3)?;
-            rustix::net::sockopt::set_tcp_keepintvl(&stream, SILENT_FOR / 3)?;
-            stream.set_read_timeout(Some(ANSWERS_WITHIN))?;
-            return Ok(Session::MariaDb(mywire::Client::login(stream, "root", self.password)?));
+            let login =
+                || anyhow::Ok(mywire::Client::login(keep_alive(address)?, "root", self.password));
+            return Ok(Session::MariaDb(match login()? {
+                Err(mywire::Error::Io(error)) if error.kind() == ErrorKind::Unsupported => {
+                    self.log_in_with_stock_client(address)?;
+                    login()??
+                }
+                outcome => outcome?,
+            }));
         }
         let mut config = postgres::Config::new();
         config.hostaddr(address.ip()).port(address.port()).user("postgres").password(self.password);
@@ -66,6 +72,29 @@ impl Endpoint {
         config.keepalives_idle(SILENT_FOR / 3).keepalives_interval(SILENT_FOR / 3);
         Ok(Session::PostgreSql(Box::new(config.connect(NoTls)?)))
     }
+
+    /// MySQL wants the password itself at an account's first login after a start, which our client sends only on a Unix socket.
+    fn log_in_with_stock_client(&self, address: SocketAddr) -> Result<()> {
+        let server = PathBuf::from(std::env::var("SIXFOLD_MYSQLD_8_4")?);
+        let output = Command::new("timeout")
+            .arg(ANSWERS_WITHIN.as_secs().to_string())
+            .arg(server.with_file_name("../bin/mysql"))
+            .args(["--no-defaults", "--get-server-public-key", "--user=root", "--execute=DO 0"])
+            .args([format!("--host={}", address.ip()), format!("--port={}", address.port())])
+            .env("MYSQL_PWD", self.password)
+            .output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+}
+
+fn keep_alive(address: SocketAddr) -> Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, SILENT_FOR)?;
+    rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
+    rustix::net::sockopt::set_tcp_keepidle(&stream, SILENT_FOR / 3)?;
+    rustix::net::sockopt::set_tcp_keepintvl(&stream, SILENT_FOR / 3)?;
+    stream.set_read_timeout(Some(ANSWERS_WITHIN))?;
+    Ok(stream)
 }
 
 impl Session {

@@ -108,8 +108,8 @@ impl Machine {
         let mut shell = Command::new("nsenter");
         shell.arg(format!("--target={}", self.first_process()?));
         shell.args(["--mount", "--ipc", "--pid", "--net", "bash", "-ec", script]);
-        let names_programs =
-            |name: &str| name.starts_with("SIXFOLD_PG") || name.starts_with("SIXFOLD_MARIADBD");
+        let starts = ["SIXFOLD_PG", "SIXFOLD_MARIADBD", "SIXFOLD_MYSQLD"];
+        let names_programs = |name: &str| starts.iter().any(|start| name.starts_with(start));
         shell.env_clear().envs(std::env::vars().filter(|(name, _)| names_programs(name)));
         shell.envs(minors::chosen().map(|bin| ("SIXFOLD_PG_BIN", bin)));
         shell.env("PATH", format!("{SHARE}/bin:{}", std::env::var("PATH")?));

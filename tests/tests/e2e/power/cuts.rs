@@ -45,7 +45,7 @@ const ON_ONE_MACHINE: [Work; 15] = {
     ]
 };
 const SEEDS_OF_A_SETUP: usize = ON_THREE_HOSTS.len() + ON_ONE_MACHINE.len();
-const SETUPS: usize = 8;
+const SETUPS: usize = 10;
 
 /// Runs the seeds of the setup with this number.
 pub fn run(number: usize, setup: Setup) -> Result<()> {
@@ -116,6 +116,8 @@ impl<'a, 'b> Cut<'a, 'b> {
             Work::Snapshot => self.snapshot(),
             Work::Rotation => self.rotation(),
             Work::Upgrade if is_installed => self.rolling_upgrade(),
+            // MySQL has no upgrade to its next series.
+            Work::Upgrade if self.site.setup.mysql.is_some() => self.after(1000),
             Work::Upgrade => return self.major_upgrade(),
         }?;
         checks::is_back(self.site)

@@ -57,9 +57,10 @@ impl Ledger {
 
 fn write(endpoint: &Endpoint, acknowledged: &Weak<Mutex<BTreeSet<u64>>>) {
     let mut session = None;
-    for id in 1.. {
+    for id in 1u64.. {
+        let note = u128::from(id).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         let sql = format!(
-            "begin; insert into bank.entries values ({id}, repeat(md5('{id}'), {}));
+            "begin; insert into bank.entries values ({id}, repeat('{note:032x}', {}));
              update bank.totals set amount = amount + {id}; commit",
             id % 60
         );

@@ -20,8 +20,12 @@ use self::site::{Layout, Setup, Site};
 #[test]
 fn a_new_cluster_comes_back_with_its_commits_and_repairs_and_frees_what_a_crash_leaves()
 -> Result<()> {
-    let setup =
-        Setup { file_system: FileSystem::Xfs, engine: Engine::PostgreSql, is_encrypted: true };
+    let setup = Setup {
+        file_system: FileSystem::Xfs,
+        engine: Engine::PostgreSql,
+        is_encrypted: true,
+        mysql: None,
+    };
     Site::run(setup, Layout::Development, |site| {
         site.complete_setup()?;
         site.cut(&[0])?;
@@ -62,16 +66,17 @@ fn finished_files_hold_no_space_beyond_their_end_on_xfs() -> Result<()> {
     Ok(())
 }
 
-/// 200 cuts, 25 for each setup. `SIXFOLD_TEST_SEEDS` chooses some, or others.
+/// 250 cuts, 25 for each setup. `SIXFOLD_TEST_SEEDS` chooses some, or others.
 mod full {
     use super::*;
 
     macro_rules! setups {
-        ($($number:literal $name:ident: $file_system:ident $engine:ident $is_encrypted:literal,)*) => {$(
+        ($($number:literal $name:ident: $file_system:ident $engine:ident $is_encrypted:literal $($series:literal)?,)*) => {$(
             #[test]
             fn $name() -> Result<()> {
                 let (file_system, engine) = (FileSystem::$file_system, Engine::$engine);
-                cuts::run($number, Setup { file_system, engine, is_encrypted: $is_encrypted })
+                let mysql = [$($series)?].first().copied();
+                cuts::run($number, Setup { file_system, engine, is_encrypted: $is_encrypted, mysql })
             }
         )*};
     }
@@ -85,5 +90,7 @@ mod full {
         5 mariadb_on_ext4_without_encryption: Ext4 MariaDb false,
         6 mariadb_on_xfs_with_encryption: Xfs MariaDb true,
         7 postgresql_on_ext4_with_encryption: Ext4 PostgreSql true,
+        8 mysql_8_on_ext4_with_encryption: Ext4 MariaDb true "8.4",
+        9 mysql_9_on_xfs_without_encryption: Xfs MariaDb false "9.7",
     }
 }

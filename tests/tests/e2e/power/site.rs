@@ -26,6 +26,8 @@ pub struct Setup {
     pub file_system: FileSystem,
     pub engine: Engine,
     pub is_encrypted: bool,
+    /// The series of MySQL that runs in place of MariaDB.
+    pub mysql: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,7 @@ impl Site<'_> {
             if layout == Layout::ThreeHosts { (3, "clients") } else { (1, "host1") };
         if !setup.file_system.is_available()
             || setup.engine == Engine::MariaDb && !tests::installed::mariadb()
+            || setup.mysql.is_some_and(|series| !tests::installed::mysql(series))
             || layout == Layout::ThreeHosts && !tests::installed::program("etcd")
         {
             return Ok(());
@@ -160,11 +163,13 @@ impl Site<'_> {
     }
 
     /// The options of a small server.
-    fn engine_options(&self) -> &'static str {
-        match self.setup.engine {
-            Engine::PostgreSql => "--set=shared_buffers=16MB",
-            Engine::MariaDb => {
-                "--engine=mysql --set=innodb_buffer_pool_size=16M --set=innodb_log_file_size=8M"
+    fn engine_options(&self) -> String {
+        const OF_BOTH: &str = "--engine=mysql --set=innodb_buffer_pool_size=16M";
+        match (self.setup.engine, self.setup.mysql) {
+            (Engine::PostgreSql, _) => "--set=shared_buffers=16MB".to_owned(),
+            (Engine::MariaDb, None) => format!("{OF_BOTH} --set=innodb_log_file_size=8M"),
+            (Engine::MariaDb, Some(series)) => {
+                format!("{OF_BOTH} --engine-version={series} --set=innodb_redo_log_capacity=16M")
             }
         }
     }
