@@ -38,7 +38,7 @@ spec:
                   message: an import needs spec.user, the account that becomes an administrator with the password in this cluster's Secret
               properties:
                 engine:
-                  description: postgresql (the default) or mysql, which runs MariaDB. A copy has its source's engine.
+                  description: postgresql (the default) or mysql, which runs MariaDB unless the version is 8.4 or 9.7. A copy has its source's engine.
                   type: string
                   enum: [postgresql, postgres, mysql, mariadb]
                 version:
