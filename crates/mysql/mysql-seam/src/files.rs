@@ -37,6 +37,7 @@ pub fn role(flavor: Flavor, path: &[u8]) -> Role {
     let is_in = |folder: &str| {
         path.strip_prefix(folder.as_bytes()).is_some_and(|rest| rest.starts_with(b"/"))
     };
+    let is_tablespace = path.ends_with(b".ibu") || path.ends_with(b".ibd");
     match (flavor, path) {
         (_, b"" | SCRATCH) => Role::Local,
         (_, b"ibtmp1") => Role::Temporary,
@@ -48,9 +49,13 @@ pub fn role(flavor: Flavor, path: &[u8]) -> Role {
             Role::Local
         }
         (Flavor::Mysql, b"undo_001" | b"undo_002") => Role::Space,
+        // These folders are not in the volume.
+        (Flavor::Mysql, _) if is_tablespace && (is_in("#innodb_redo") || is_in("#innodb_temp")) => {
+            Role::Refused
+        }
         (Flavor::Mysql, _) if is_in("#innodb_redo") => Role::LogSegment,
         (Flavor::Mysql, _) if is_in("#innodb_temp") => Role::Temporary,
-        (Flavor::Mysql, _) if path.ends_with(b".ibu") => Role::Space,
+        (Flavor::Mysql, _) if is_tablespace => Role::Space,
         _ if path.ends_with(b".ibd") => Role::Space,
         _ => Role::Carried,
     }
@@ -96,6 +101,7 @@ mod tests {
         assert_eq!(roles("ib_logfile0"), [Role::RingLog, Role::Carried]);
         assert_eq!(roles("#innodb_redo/#ib_redo7_tmp"), [Role::Carried, Role::LogSegment]);
         assert_eq!(roles("#innodb_temp/temp_1.ibt"), [Role::Carried, Role::Temporary]);
+        assert_eq!(roles("#innodb_temp/more.ibu"), [Role::Carried, Role::Refused]);
     }
 
     #[test]

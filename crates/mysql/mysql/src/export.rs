@@ -18,7 +18,6 @@ use types::Lsn;
 use wire::Speaker;
 
 use crate::catalog::{Manifest, lock};
-use crate::dialect;
 use crate::layout::{self, DATA, RUN};
 use crate::programs::Programs;
 use crate::server::{SOCKET, Session, die_with_parent, in_run};
@@ -66,9 +65,7 @@ pub fn copy(
         Storage::new(volume, View::Pinned(standing.durable, members), party, Arc::default())
             .with_catalog()?;
     let mut catalog = lock(&storage.catalog);
-    catalog.left_out = layout::is_replication_state;
-    let identity_files = dialect::of(catalog.flavor).identity_files;
-    catalog.files.retain(|path, _| !identity_files.contains(&&path[..]));
+    catalog.left_out = layout::is_only_for_writer;
     // volatile: for the server that finishes this export
     fs::write(
         dir.join(OPTION),

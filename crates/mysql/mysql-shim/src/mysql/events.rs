@@ -49,16 +49,17 @@ pub struct Statement<'a> {
 }
 
 thread_local! {
-    static IS_PLAIN: Cell<bool> = const { Cell::new(false) };
+    /// Whether all of this command's statements are plain, once it has one.
+    static IS_PLAIN: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
     [PLAIN].into_iter()
 }
 
-/// Whether this thread's statement is one whose commit, if it has one, ends with a sync of the binary log.
+/// Whether every commit in this thread's command ends with a sync of the binary log.
 pub fn commits_through_binlog() -> bool {
-    IS_PLAIN.get()
+    IS_PLAIN.get() == Some(true)
 }
 
 /// A result other than zero ends the command or the statement.
@@ -89,6 +90,9 @@ pub(super) unsafe extern "C" fn notify(
 pub(super) type Refusal = Option<(u32, &'static CStr)>;
 
 fn on_command(shim: &Shim, session: Session, event: &Event) -> Refusal {
+    if event.when == COMMAND_BEGINS {
+        IS_PLAIN.set(None);
+    }
     match (event.when, shim.setup.is_replica) {
         (COMMAND_BEGINS, false) => notes::begin_command(shim),
         (COMMAND_BEGINS, true) => {
@@ -110,7 +114,9 @@ fn on_statement(shim: &Shim, session: Session, event: &Event, statement: Stateme
         return None;
     }
     if event.when == STATEMENT_BEGINS {
-        IS_PLAIN.set(is_among(PLAIN, statement.kind) && session.is_logged());
+        // A prepared statement in a procedure begins like a client's own.
+        let is_plain = is_among(PLAIN, statement.kind) && session.is_logged();
+        IS_PLAIN.set(Some(is_plain && IS_PLAIN.get() != Some(false)));
         crate::sessions::refusals::end_statement();
     }
     if let Some(refusal) = refusals::of_statement(statement) {
@@ -118,7 +124,7 @@ fn on_statement(shim: &Shim, session: Session, event: &Event, statement: Stateme
         return Some(refusal);
     }
     if !shim.setup.is_replica {
-        notes::begin_statement(shim, session, statement.kind);
+        notes::begin_statement(shim, session, statement);
     } else if drain::has_client() {
         peers::begin_statement(statement);
         return reader::begin_statement(shim, session, statement);

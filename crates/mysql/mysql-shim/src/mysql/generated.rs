@@ -19,7 +19,7 @@ pub const SAMPLE: &[u8] = b"CREATE TEMPORARY TABLE mysql.sixfold_sample (id INT 
     kept INT AS (id) STORED, computed INT AS (id) VIRTUAL, kept_text TEXT AS (id) STORED, computed_text TEXT AS (id) VIRTUAL)";
 /// The words that are searched in a table, in a column and in an event.
 const TABLE_WORDS: usize = 128;
-const COLUMN_WORDS: usize = 24;
+const COLUMN_WORDS: usize = 32;
 const EVENT_WORDS: usize = 128;
 /// A table names its handler here.
 const HANDLER_AT: usize = 1;

@@ -5,7 +5,9 @@
 use std::cell::Cell;
 
 use mysql_seam::Note;
+use mywire::sql::tokens;
 
+use super::events::Statement;
 use super::session::{Session, is_among};
 use crate::shim::{self, Shim};
 
@@ -18,12 +20,19 @@ const READING: &str = "select do call set_option set_role change_db begin commit
     ha_read ha_close check checksum kill flush help empty_query signal resignal get_diagnostics explain_other xa_start \
     xa_end xa_recover purge purge_before reset slave_start slave_stop change_master change_replication_filter shutdown";
 
+/// The kinds whose rows the binary log has.
+const CHANGING_ROWS: &str =
+    "insert insert_select update update_multi delete delete_multi replace replace_select load";
+const BETWEEN_TRANSACTIONS: &str = "begin commit rollback xa_start";
+
 #[derive(Default)]
 struct Notes {
     /// The daemon was told that this thread's command makes such a change.
     is_open: Cell<bool>,
     /// The session's transaction has one. Any of its commands may commit that.
     is_pending: Cell<bool>,
+    /// The time zone in which the transaction has first changed rows.
+    zone: Cell<Option<usize>>,
 }
 
 /// The thread of a scheduled event has no commands.
@@ -48,6 +57,21 @@ impl Notes {
         }
     }
 
+    /// A replica computes the indexes of generated columns in the zone that the log names at the transaction's start. Has the
+    /// log name it, and returns whether this statement changes rows in another one.
+    fn has_left_zone(&self, session: Session, kind: &str) -> bool {
+        if is_among(BETWEEN_TRANSACTIONS, kind) {
+            self.zone.set(None);
+        }
+        if !is_among(CHANGING_ROWS, kind) {
+            return false;
+        }
+        let zone = session.use_time_zone();
+        let first = self.zone.get().filter(|_| session.is_in_transaction()).unwrap_or(zone);
+        self.zone.set(Some(first));
+        first != zone
+    }
+
     fn close(&self, shim: &Shim) {
         if self.is_open.take() {
             shim.stream.sender().note(Note::End(thread()));
@@ -67,7 +91,7 @@ fn is_starting_up() -> bool {
 }
 
 pub fn kinds() -> impl Iterator<Item = &'static str> {
-    [NEVER_LOGGED, READING].into_iter()
+    [NEVER_LOGGED, READING, CHANGING_ROWS, BETWEEN_TRANSACTIONS].into_iter()
 }
 
 pub fn begin_command(shim: &Shim) {
@@ -78,16 +102,26 @@ pub fn begin_command(shim: &Shim) {
     });
 }
 
-pub fn begin_statement(shim: &Shim, session: Session, kind: &str) {
-    let may_write = || !kind.starts_with("show") && !is_among(READING, kind);
-    if (!session.is_logged() && may_write() || is_among(NEVER_LOGGED, kind)) && !is_starting_up() {
-        NOTES.with(|notes| notes.open(shim));
-    }
+pub fn begin_statement(shim: &Shim, session: Session, Statement { kind, text }: Statement<'_>) {
+    let has = |words| tokens(text).any(|token| token.is(words));
+    let is_unlogged = match kind {
+        // It makes changed grant tables take effect.
+        "flush" => has("PRIVILEGES") && (!session.is_logged() || has("LOCAL NO_WRITE_TO_BINLOG")),
+        _ if is_among(NEVER_LOGGED, kind) => true,
+        _ => !session.is_logged() && !kind.starts_with("show") && !is_among(READING, kind),
+    };
+    NOTES.with(|notes| {
+        if (notes.has_left_zone(session, kind) || is_unlogged) && !is_starting_up() {
+            notes.open(shim);
+        }
+    });
 }
 
 pub fn end_command(shim: &Shim, session: Session) {
     NOTES.with(|notes| {
-        notes.is_pending.set(notes.is_open.get() && session.is_in_transaction());
+        let is_in_transaction = session.is_in_transaction();
+        notes.is_pending.set(notes.is_open.get() && is_in_transaction);
+        notes.zone.set(notes.zone.get().filter(|_| is_in_transaction));
         notes.close(shim);
     });
 }

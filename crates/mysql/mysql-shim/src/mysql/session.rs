@@ -18,6 +18,7 @@ functions! {
     fn test_options(session: Session, options: i64) -> i64 = c"thd_test_options";
     fn has_used_an_engine(session: Session) -> bool = c"_Z25thd_is_transaction_activeP3THD";
     fn isolation(session: Session) -> c_int = c"thd_tx_isolation";
+    fn zone_of_now(function: usize) -> usize = c"_ZN19Item_func_now_local9time_zoneEv";
     fn name_of_kind(kind: c_int) -> *const c_char = c"_Z22get_sql_command_string16enum_sql_command";
 }
 
@@ -49,6 +50,12 @@ impl Session {
     pub fn is_in_transaction(self) -> bool {
         // SAFETY: the session is this thread's.
         self.has(HAS_BEGUN) || unsafe { has_used_an_engine(self) }
+    }
+
+    /// The address of its time zone. The binary log then names that zone, as it does for a statement that calls `NOW()`.
+    pub fn use_time_zone(self) -> usize {
+        // SAFETY: the method asks this thread's session, and does not look at its own object.
+        unsafe { zone_of_now(0) }
     }
 
     pub fn repeats_reads(self) -> bool {

@@ -114,6 +114,12 @@ pub fn build(
     Ok(Layout { log, spaces, stillborn, old_binlogs, inventory })
 }
 
+/// Whether replicas and exports go without this file. A server with the writer's identity would use up the writer's GTIDs.
+pub fn is_only_for_writer(path: &[u8]) -> bool {
+    is_replication_state(path)
+        || dialect::ALL.iter().any(|dialect| dialect.identity_files.contains(&path))
+}
+
 fn create_spaces(
     data: &Path,
     storage: &Storage,

@@ -104,7 +104,7 @@ impl Pinned {
             "the writer has yet to upgrade the system tables"
         );
         ensure!(catalog.has_binlog(), NoBinlog);
-        catalog.left_out = layout::is_replication_state;
+        catalog.left_out = layout::is_only_for_writer;
         drop(catalog);
         Ok(Pinned { at, innodb_lsn, storage: Arc::new(storage) })
     }

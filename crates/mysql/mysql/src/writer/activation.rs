@@ -177,10 +177,16 @@ impl Workers for ServerWorkers<'_> {
     fn is_requested(&mut self) -> bool {
         let Some(secret) = &self.secret else { return false };
         let question = if self.is_released {
-            format!("SELECT GET_LOCK('{secret}-done', 0) < 0")
+            "GET_LOCK(CONCAT(@secret, '-done'), 0) < 0"
         } else {
-            format!("SELECT NOT IS_FREE_LOCK('{secret}-asked')")
+            "NOT IS_FREE_LOCK(CONCAT(@secret, '-asked'))"
         };
-        self.session.query(&question).is_ok_and(|rows| rows.value() == Some("1"))
+        // MySQL's process list shows this session's statements, so the one that is repeated must not have the secret.
+        let question = format!("SELECT IF(@secret IS NULL, NULL, {question})");
+        let mut answer = self.session.query(&question);
+        if answer.as_ref().is_ok_and(|rows| rows.value().is_none()) {
+            answer = self.session.query(&format!("SET @secret = '{secret}'; {question}"));
+        }
+        answer.is_ok_and(|rows| rows.value() == Some("1"))
     }
 }

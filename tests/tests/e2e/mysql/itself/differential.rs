@@ -82,8 +82,8 @@ const KNOWN: [(&str, bool); 12] = [
     ),
     ("SET binlog_row_image = MINIMAL; UPDATE days SET id = 2", false),
     (
-        "BEGIN; INSERT INTO parent VALUES (3); SET time_zone = '+13:00'; INSERT INTO days (id, at) VALUES (3, '2026-03-02 01:00:00'); \
-         UPDATE days SET at = '2026-04-02 01:00:00' WHERE id = 2; COMMIT",
+        "SET time_zone = '+13:00', div_precision_increment = 0; BEGIN; INSERT INTO parent VALUES (3); \
+         INSERT INTO days (id, at, n) VALUES (3, '2026-03-02 01:00:00', 2); UPDATE days SET at = '2026-04-02 01:00:00' WHERE id = 2; COMMIT",
         false,
     ),
     ("SET binlog_row_image = MINIMAL; REPLACE INTO prices (id, price) VALUES (1, 80)", false),

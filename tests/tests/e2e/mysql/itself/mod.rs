@@ -57,18 +57,29 @@ fn check_refusals(root: &mut Session) -> Result<()> {
         ("ALTER INSTANCE DISABLE INNODB REDO_LOG", "redo log"),
         ("CREATE TABLE z (id INT) ROW_FORMAT=COMPRESSED", "ROW_FORMAT=COMPRESSED"),
         ("ALTER TABLE t KEY_BLOCK_SIZE=4", "KEY_BLOCK_SIZE"),
-        ("CREATE TABLE z (id INT) COMPRESSION='zlib'", "Compression"),
+        ("CREATE TABLE z (id INT) COMPRESSION='zlib'", "COMPRESSION"),
         ("CREATE TABLE z (id INT) DATA DIRECTORY='/srv'", "DATA DIRECTORY"),
         ("CREATE TABLE z (id INT) ENGINE=MyISAM", "MyISAM"),
         ("CREATE TABLE z (id INT) ENGINE=MEMORY", "use ENGINE=InnoDB"),
         ("ALTER TABLE audit ENGINE=MEMORY", "use ENGINE=InnoDB"),
         ("ALTER TABLE t DISCARD TABLESPACE", "tablespace is not supported"),
         ("PREPARE p FROM 'FLUSH TABLES t FOR EXPORT'; EXECUTE p", "FOR EXPORT is not supported"),
+        ("ALTER INSTANCE DISABLE INNODB `redo_log`", "redo log"),
+        ("ALTER TABLE t COMPRESSION 'lz4'", "COMPRESSION"),
+        ("CREATE DATABASE z DEFAULT ENCRYPTION = 'y'", "InnoDB's encryption"),
+        ("CREATE TABLE z (id INT) ENCRYPTION='Y'", "InnoDB's encryption"),
+        ("SET default_table_encryption = ON", "default_table_encryption"),
+        ("CREATE TABLE mysql.general_log_z (id INT) ENGINE=MEMORY", "use ENGINE=InnoDB"),
         ("RESTART", "RESTART is not supported"),
     ] {
         let said = refusal(root, sql)?;
         ensure!(said.contains(named), "{sql}: {said}");
     }
+    let data = value(root, "SELECT @@datadir")?;
+    for path in [format!("{data}#innodb_temp/z.ibu"), format!("{data}../tmp/z.ibu")] {
+        refusal(root, &format!("CREATE UNDO TABLESPACE z ADD DATAFILE '{path}'"))?;
+    }
+    root.query("CREATE TABLE plain (encryption CHAR CHECK (encryption = 'Y')) ENCRYPTION 'N' COMPRESSION 'None'")?;
     ensure!(root.query("SHOW TABLES LIKE 'z'")?.rows.is_empty(), "a refused table exists");
     root.query(
         "CREATE TEMPORARY TABLE scratch (id INT) ENGINE=MEMORY; DROP TEMPORARY TABLE scratch",
