@@ -17,6 +17,22 @@ pub enum Unchecked<'a> {
     Refuse,
 }
 
+/// Fails if a parameter would get another value than the one with which the cluster's volume was made.
+pub(crate) fn check_permanent(cluster: &ClusterRecord, next: &Parameters) -> anyhow::Result<()> {
+    let Some((name, default)) = cluster.engine.profile().permanent_parameter else { return Ok(()) };
+    let value_in = |all: &Parameters| {
+        all.iter()
+            .find(|(given, _)| given.replace('-', "_").eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.clone())
+    };
+    let before = value_in(&cluster.parameters).unwrap_or(default.to_owned());
+    anyhow::ensure!(
+        value_in(next).is_none_or(|value| value == before),
+        "cannot set {name}: a database keeps the value with which it was created; create a new cluster with it, and load a dump"
+    );
+    Ok(())
+}
+
 /// Fails with the first parameter that an instance could not start with.
 pub fn check_parameters(
     engine: &EngineVersion,

@@ -9,7 +9,7 @@ use registry::{
 
 use crate::Progress;
 use crate::backups::Retention;
-use crate::cluster_settings::{check_instances, check_other_regions, master_user};
+use crate::cluster_settings::{check_instances, check_other_regions, check_permanent, master_user};
 use crate::copied_rules;
 use crate::declarations::{Declared, PASSWORD_BYTES_MAX};
 use crate::front_end::FrontEnd;
@@ -207,6 +207,7 @@ impl Request {
             front.check_parameters(&cluster.engine, given, progress)?;
         }
         let incompatible = Field::Parameters.blame(Reason::Incompatible);
+        check_permanent(cluster, &next).map_err(&incompatible)?;
         if are_changed || !self.new_instances.is_empty() {
             let is_removed =
                 |name: &String| self.changes.contains(&ClusterUpdate::RemoveInstance(name.clone()));

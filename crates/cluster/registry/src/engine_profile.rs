@@ -74,6 +74,9 @@ pub struct EngineProfile {
     /// Whether this server is used only when its version is asked for, and never by default.
     #[doc(hidden)]
     pub needs_version: bool,
+    /// A parameter that keeps the value with which a volume was made, and its default.
+    #[doc(hidden)]
+    pub permanent_parameter: Option<(&'static str, &'static str)>,
 }
 
 impl EngineProfile {
@@ -118,6 +121,7 @@ impl EngineProfile {
         ],
         aurora_versions: &[],
         needs_version: false,
+        permanent_parameter: None,
     };
 
     /// The MySQL edition.
@@ -158,6 +162,7 @@ impl EngineProfile {
         ],
         aurora_versions: &["5.7", "8.0"],
         needs_version: false,
+        permanent_parameter: None,
     };
 
     /// The same edition with MySQL itself in place of MariaDB.
@@ -166,6 +171,7 @@ impl EngineProfile {
         password_format: PasswordFormat::Sha256Crypt,
         aurora_versions: &[],
         needs_version: true,
+        permanent_parameter: Some(("lower_case_table_names", "0")),
         ..EngineProfile::MYSQL
     };
     const MYSQL_8: EngineProfile =

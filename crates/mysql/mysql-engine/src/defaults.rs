@@ -22,14 +22,45 @@ fn run(series: &str, options: &[String], action: &[&str]) -> anyhow::Result<Outp
     command.output().with_context(|| format!("cannot run {}", server.display()))
 }
 
+/// How a server's options are tried out.
+struct Trial {
+    action: &'static [&'static str],
+    /// Whether an option of this name loads or names plugins, none of which the trial loads.
+    names_plugins: fn(&str) -> bool,
+    /// Whether the plugin in the file of this name may have this option.
+    may_have: fn(&str, &str) -> bool,
+}
+
+const OF_MARIADB: Trial = Trial {
+    action: &["--verbose", "--help"],
+    names_plugins: |name| name.contains("plugin"),
+    may_have: |file, name| file.split(['_', '.']).any(|word| name.split('_').next() == Some(word)),
+};
+const OF_MYSQL: Trial = Trial {
+    // Its help does not look at unknown options.
+    action: &["--validate-config", "--secure-file-priv=NULL"],
+    names_plugins: |name| name.starts_with("plugin"),
+    may_have: |file, name| match file.trim_end_matches(".so") {
+        // Since 9.0 only clients can load it.
+        "mysql_native_password" => false,
+        "semisync_source" => name.starts_with("rpl_semi_sync_"),
+        stem if stem.starts_with("component_") => name.contains('.'),
+        stem => name.starts_with(stem),
+    },
+};
+
 /// Refuses unknown names and bad values. No plugin is loaded and no path is passed on, so those count as valid.
 pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
+    let Trial { action, names_plugins, may_have } = match Flavor::of_version(series) {
+        Flavor::Mariadb => OF_MARIADB,
+        Flavor::Mysql => OF_MYSQL,
+    };
     let [_, mut given, _] = layers(series, all.iter().map(|(name, value)| (&**name, &**value)));
-    let loads_plugins = given.iter().any(|(name, _)| name.contains("plugin"));
+    let loads_plugins = given.iter().any(|(name, _)| names_plugins(name));
     // The daemon rewrites the size of the log.
     given.retain(|(name, value)| {
         is_for_server(name)
-            && !name.contains("plugin")
+            && !names_plugins(name)
             && !value.contains('/')
             && name != "innodb_log_file_size"
     });
@@ -39,24 +70,14 @@ pub(crate) fn try_out(series: &str, all: &Parameters) -> anyhow::Result<()> {
     let known = list(series)?;
     let find = |name: &str| known.iter().find(|option| option.name == name);
     let dir = find("plugin_dir").map_or("", |option| &option.value);
-    let plugins: String = std::fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|file| format!("{} ", file.file_name().display()))
-        .collect();
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let plugins: Vec<_> = files.map(|file| file.file_name().display().to_string()).collect();
     let option = |(name, value): &(String, String)| {
-        let may_be_unknown = loads_plugins
-            || plugins.split(['_', '.', ' ']).any(|word| name.split('_').next() == Some(word));
+        let may_be_unknown = loads_plugins || plugins.iter().any(|file| may_have(file, name));
         format!(
             "--{}{name}={value}",
             if may_be_unknown && find(name).is_none() { "loose-" } else { "" }
         )
-    };
-    // MySQL's help does not look at unknown options.
-    let action: &[&str] = match Flavor::of_version(series) {
-        Flavor::Mariadb => &["--verbose", "--help"],
-        Flavor::Mysql => &["--validate-config", "--secure-file-priv=NULL"],
     };
     let output = run(series, &Vec::from_iter(given.iter().map(option)), action)?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -134,6 +155,15 @@ mod tests {
                 [("Max-Connections", "50"), ("loose_x", "1"), ("aurora_lab_mode", "0")]
             {
                 one(name, value).expect(name);
+            }
+            if found.name() == "MySQL" {
+                for removed in
+                    ["default_authentication_plugin", "query_cache_size", "master_info_repository"]
+                {
+                    one(removed, "0").expect_err(removed);
+                }
+                assert_eq!(one("mysql_native_password", "ON").is_ok(), found.series() == "8.4");
+                one("rpl_semi_sync_source_enabled", "ON").expect("a plugin has it");
             }
         }
     }

@@ -59,7 +59,7 @@ impl Migration for Migrator {
             !all_series()
                 .any(|series| (series == from || series == to)
                     && !supported().any(|own| own == series)),
-            "only MariaDB can be upgraded, and only to MariaDB; from {from} to {to}, load a dump into a new cluster"
+            "only MariaDB can be upgraded, and only to MariaDB; from {from} to {to}, use `sixfold import` or a dump to fill a new cluster"
         );
         of_series(to)?.tool("mariadb-check")?;
         ensure!(from != to, "it already runs MariaDB {to}");

@@ -232,6 +232,10 @@ impl Settings {
                     .any(|(name, value)| name.starts_with("plugin_load") && value.contains(plugin))
         };
         let audit = self.options.audit.filter(is_audited).into_iter().flatten();
+        let is_given = |(name, value): (&str, &str)| {
+            self.get(name).is_some_and(|given| means_the_same(given, value))
+        };
+        let implied = self.options.implied.iter().filter(|(setting, _)| is_given(*setting));
         let defaults = self
             .options
             .defaults
@@ -239,6 +243,7 @@ impl Settings {
             .chain(defaults)
             .copied()
             .chain(audit)
+            .chain(implied.map(|(_, default)| *default))
             .filter(|(name, _)| is_in(series, name));
         let log = self.options.log_size.map(|name| (name, log_bytes.as_str()));
         let all = defaults

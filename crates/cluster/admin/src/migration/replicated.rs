@@ -73,9 +73,17 @@ impl<'a> Import<'a> {
 
     fn inspect(&self, replaced: Option<&VolumeInfo>) -> anyhow::Result<Inspection> {
         let clusters = self.loading.context.control.observe_clusters()?;
-        let mut clusters = clusters.iter().map(|status| &status.cluster);
-        let cluster = clusters.find(|cluster| cluster.name == self.loading.destination.name);
-        let parameters = cluster.map(|cluster| &cluster.parameters);
+        let status =
+            clusters.iter().find(|status| status.cluster.name == self.loading.destination.name);
+        let parameters = status.map(|status| &status.cluster.parameters);
+        for instance in
+            status.iter().flat_map(|status| &status.instances).filter(|one| one.pending_reboot)
+        {
+            self.loading.progress.warn(&format!(
+                "instance {} does not yet have the parameters that the source is compared with; reboot it before the cutover",
+                instance.name
+            ));
+        }
         let version = self.loading.version_of(replaced)?;
         let found = self.source.inspect_for(version.as_ref(), parameters)?;
         self.loading.check(replaced, &found.version, found.bytes)?;

@@ -300,7 +300,11 @@ fn invalid_state(group: &Group, problem: &str) -> Error {
 }
 
 fn setting_name(parameter: &Params) -> Result<String> {
-    let name = parameter.required("ParameterName")?;
+    let name = match parameter.required("ParameterName")? {
+        // Aurora MySQL spells only this one with a hyphen.
+        "gtid-mode" => "gtid_mode",
+        name => name,
+    };
     let allowed = |c: char| c.is_ascii_alphanumeric() || "_.".contains(c);
     require(name.len() <= 128 && name.chars().all(allowed), || {
         Error::value("a ParameterName has at most 128 letters, digits, underscores and dots")

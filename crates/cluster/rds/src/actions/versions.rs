@@ -90,7 +90,9 @@ fn list(state: &State<'_>, params: &Params) -> Result<Value> {
             .iter()
             .skip_while(|other| *other != engine)
             .skip(1)
-            .filter(|other| other.name == engine.name);
+            .filter(|other| other.name == engine.name)
+            // Nothing is upgraded to MySQL itself.
+            .filter(|other| !other.profile().needs_version);
         let targets = later.map(|to| {
             json!({ "Engine": engines::name(to), "EngineVersion": to.version, "IsMajorVersionUpgrade": true, "AutoUpgrade": false })
         });

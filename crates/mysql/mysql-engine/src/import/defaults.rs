@@ -1,5 +1,5 @@
 //! Defaults that a table's definition loses. `SHOW CREATE TABLE` and `information_schema` print `?` for a character beyond three bytes
-//! of UTF-8, but `DEFAULT()` gives the real value.
+//! of UTF-8, and only six digits of a `FLOAT`, but `DEFAULT()` gives the real value.
 
 use anyhow::Result;
 use mysql::compare::{TableName, fields, quoted};
@@ -21,16 +21,49 @@ fn wide_columns(dialect: &Dialect) -> String {
     )
 }
 
-/// A column whose default is shown with a question mark.
+/// A column whose default is shown with a question mark, or rounded.
 #[derive(PartialEq)]
 struct Doubtful {
     table: TableName,
     column: String,
-    /// In hexadecimal digits. An empty table does not tell that of a `NOT NULL` column.
+    /// As a literal. An empty table does not tell that of a `NOT NULL` column.
     value: Option<String>,
 }
 
+/// Reads a column's default, of which `convert` makes an expression for a text.
+fn read(
+    source: &mut dyn Session,
+    table: &TableName,
+    column: &str,
+    convert: fn(String) -> String,
+) -> Result<Option<String>> {
+    let value = convert(format!("DEFAULT(t.{column})"));
+    let query =
+        format!("SELECT {value} FROM (SELECT 1) one LEFT JOIN {} t ON TRUE LIMIT 1", quoted(table));
+    Ok(source.rows(&query)?.concat().pop())
+}
+
 fn doubtful(source: &mut dyn Session, condition: &str) -> Result<Vec<Doubtful>> {
+    let mut all = with_question_marks(source, condition)?;
+    let floats = source.rows(&format!(
+        "SELECT table_schema, table_name, column_name, column_default FROM information_schema.columns WHERE {} \
+         AND data_type = 'float' AND extra NOT LIKE '%GENERATED%' AND {condition} ORDER BY ordinal_position",
+        source.dialect().is_users()
+    ))?;
+    for row in floats {
+        let [database, table, column, shown] = fields(row)?;
+        let (table, column) = ((database, table), identifier(&column));
+        let Ok(shown) = shown.parse::<f32>() else { continue };
+        let value = read(source, &table, &column, |value| {
+            format!("CAST(CAST({value} AS DOUBLE) AS CHAR)")
+        })?;
+        let value = value.filter(|exact| exact.parse::<f32>().is_ok_and(|exact| exact != shown));
+        all.extend(value.is_some().then_some(Doubtful { table, column, value }));
+    }
+    Ok(all)
+}
+
+fn with_question_marks(source: &mut dyn Session, condition: &str) -> Result<Vec<Doubtful>> {
     let dialect = source.dialect();
     if !dialect.loading.hides_wide_defaults {
         return Ok(Vec::new());
@@ -44,12 +77,9 @@ fn doubtful(source: &mut dyn Session, condition: &str) -> Result<Vec<Doubtful>> 
     for row in found {
         let [database, table, column] = fields(row)?;
         let (table, column) = ((database, table), identifier(&column));
-        let read = format!(
-            "SELECT HEX(DEFAULT(t.{column})) FROM (SELECT 1) one LEFT JOIN {} t ON TRUE LIMIT 1",
-            quoted(&table)
-        );
         let is_hex = |value: &String| value.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let value = source.rows(&read)?.concat().pop().filter(is_hex);
+        let digits = read(source, &table, &column, |value| format!("HEX({value})"))?;
+        let value = digits.filter(is_hex).map(|digits| format!("X'{digits}'"));
         all.push(Doubtful { table, column, value });
     }
     Ok(all)
@@ -59,7 +89,7 @@ fn in_this_table((database, table): &TableName) -> String {
     format!("table_schema = {} AND table_name = {}", quote(database), quote(table))
 }
 
-/// Whether a table's question marks stand for the same characters on both servers, as far as they tell.
+/// Whether such defaults of a table are the same on both servers, as far as they tell.
 pub(super) fn agree(
     source: &mut dyn Session,
     local: &mut dyn Session,
@@ -80,8 +110,8 @@ pub(super) fn restore(
     for Doubtful { table, column, value } in doubtful(source, &condition)? {
         let Some(value) = value else { continue };
         let alter = format!(
-            "SET NAMES utf8mb4; SET STATEMENT system_versioning_alter_history = KEEP FOR \
-             ALTER TABLE {} ALTER {column} SET DEFAULT X'{value}';",
+            "SET NAMES utf8mb4; /*M! SET STATEMENT system_versioning_alter_history = KEEP FOR */ \
+             ALTER TABLE {} ALTER {column} SET DEFAULT {value};",
             quoted(&table)
         );
         load(alter.as_bytes())?;
@@ -91,7 +121,8 @@ pub(super) fn restore(
 
 /// The columns in whose default or members a question mark may stand for another character, even after [`restore`].
 pub(super) fn unknown(source: &mut dyn Session) -> Result<Vec<String>> {
-    let unread = doubtful(source, IN_TABLE)?.into_iter().filter(|found| found.value.is_none());
+    let unread =
+        with_question_marks(source, IN_TABLE)?.into_iter().filter(|found| found.value.is_none());
     let mut names: Vec<_> =
         unread.map(|found| format!("{}.{}", quoted(&found.table), found.column)).collect();
     let wide = wide_columns(source.dialect());

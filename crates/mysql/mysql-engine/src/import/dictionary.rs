@@ -19,7 +19,7 @@ use super::{checks, settings};
 
 /// The users' routines and events: the kind, the database, the name, and a digest of everything that defines one.
 const PROGRAMS: [&str; 2] = [
-    "SELECT routine_type, routine_schema, routine_name, SHA2(REPLACE(CONCAT_WS(',', SHA2(routine_definition, 256), definer, \
+    "SELECT routine_type, routine_schema, routine_name, SHA2(REPLACE(CONCAT_WS(',', SHA2(REGEXP_REPLACE(routine_definition, '[;[:space:]]+$', ''), 256), definer, \
      security_type, sql_mode, is_deterministic, sql_data_access, routine_comment, character_set_client, collation_connection, \
      database_collation, (SELECT GROUP_CONCAT(CONCAT_WS(' ', parameter_mode, parameter_name, dtd_identifier, \
      given.collation_name) ORDER BY ordinal_position) FROM information_schema.parameters given \
@@ -27,7 +27,7 @@ const PROGRAMS: [&str; 2] = [
      AND given.routine_type = routines.routine_type)), 'utf8mb3', 'utf8'), 256) \
      FROM information_schema.routines WHERE routine_schema <> 'sys' AND NOT (routine_schema = 'mysql' \
      AND (routine_name RLIKE '^(rds|sixfold)_' OR definer LIKE 'rdsadmin@%'))",
-    "SELECT 'EVENT', event_schema, event_name, SHA2(REPLACE(CONCAT_WS(',', SHA2(event_definition, 256), definer, sql_mode, \
+    "SELECT 'EVENT', event_schema, event_name, SHA2(REPLACE(CONCAT_WS(',', SHA2(REGEXP_REPLACE(event_definition, '[;[:space:]]+$', ''), 256), definer, sql_mode, \
      time_zone, execute_at, interval_value, interval_field, starts, ends, REPLACE(status, 'SLAVESIDE', 'REPLICA_SIDE'), \
      on_completion, event_comment, character_set_client, collation_connection, database_collation), 'utf8mb3', 'utf8'), 256) \
      FROM information_schema.events WHERE event_schema <> 'sys' \

@@ -40,7 +40,16 @@ pub(super) fn depends_on_session(table: &Table) -> bool {
         }
         _ => false,
     };
-    !zoned(table).is_empty() || table.columns.iter().any(uses_settings)
+    // It may read a timestamp through a virtual column.
+    let is_stored = |column: &Column| matches!(column.origin, Origin::Stored(_));
+    let has_timestamp = table
+        .columns
+        .iter()
+        .any(|column| column.kind == "timestamp" && column.origin == Origin::Given);
+    let has_virtual = table.columns.iter().any(|column| column.origin == Origin::Virtual);
+    !zoned(table).is_empty()
+        || table.columns.iter().any(uses_settings)
+        || has_timestamp && has_virtual && table.columns.iter().any(is_stored)
 }
 
 fn list<'a>(columns: impl Iterator<Item = &'a &'a Column>) -> String {

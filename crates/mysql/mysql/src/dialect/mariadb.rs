@@ -34,6 +34,7 @@ pub const DIALECT: Dialect = Dialect {
         reserved: RESERVED,
         defaults: DEFAULTS,
         only_in: &ONLY_IN,
+        implied: &[],
         audit: Some(AUDIT),
         log_size: Some("innodb_log_file_size"),
         writer: &[("log_slave_updates", "1")],
@@ -74,6 +75,8 @@ pub const DIALECT: Dialect = Dialect {
         has_retention: "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM mysql.proc WHERE db = 'mysql' \
             AND (name = 'rds_show_configuration' OR name = 'rds_set_configuration' AND body LIKE '%@@log_bin%')",
         retention_engine: "ENGINE = Aria TRANSACTIONAL = 1",
+        retention_security: "INVOKER",
+        grant_retention: &[],
         store_retention: "SET STATEMENT sql_log_bin = 0 FOR INSERT INTO mysql.rds_configuration \
             VALUES ('binlog retention hours', hours, '') ON DUPLICATE KEY UPDATE value = hours; COMMIT;",
         reset_binlog: "FLUSH LOCAL ENGINE LOGS; RESET MASTER",

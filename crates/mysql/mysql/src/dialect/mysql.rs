@@ -41,7 +41,8 @@ pub const DIALECT: Dialect = Dialect {
         fixed: FIXED,
         reserved: RESERVED,
         defaults: DEFAULTS,
-        only_in: &[],
+        only_in: &[("8.4", "mysql_native_password")],
+        implied: &[(("gtid_mode", "1"), ("enforce_gtid_consistency", "ON"))],
         audit: None,
         log_size: None,
         writer: &[],
@@ -75,7 +76,7 @@ pub const DIALECT: Dialect = Dialect {
         replace_procedure: |name, rest| {
             vec![
                 format!("DROP PROCEDURE IF EXISTS {name}"),
-                format!("CREATE DEFINER = 'mysql.sys'@localhost PROCEDURE {name}{rest}"),
+                format!("CREATE DEFINER = 'mysql.session'@localhost PROCEDURE {name}{rest}"),
             ]
         },
         has_activation: "SELECT 1 FROM information_schema.routines WHERE routine_schema = 'mysql' AND routine_name = 'sixfold_activate'",
@@ -84,8 +85,15 @@ pub const DIALECT: Dialect = Dialect {
         forget_import: Some("RESET REPLICA ALL FOR CHANNEL 'sixfold_import'"),
         events: "(SELECT event_schema AS db, event_name AS name, status FROM information_schema.events) AS events",
         has_retention: "SELECT COUNT(*), (SELECT COUNT(*) FROM mysql.rds_configuration) FROM information_schema.routines \
-            WHERE routine_schema = 'mysql' AND routine_name IN ('rds_show_configuration', 'rds_set_configuration')",
+            WHERE routine_schema = 'mysql' AND routine_name IN ('rds_show_configuration', 'rds_set_configuration') \
+            AND EXISTS (SELECT 1 FROM mysql.tables_priv WHERE User = 'mysql.session' AND Table_name = 'rds_configuration')",
         retention_engine: "ENGINE = InnoDB",
+        // Aurora's master user may not turn off `sql_log_bin`, which this account of the server's own may.
+        retention_security: "DEFINER",
+        grant_retention: &[
+            "GRANT SELECT, INSERT, UPDATE ON mysql.rds_configuration TO 'mysql.session'@localhost",
+            "GRANT EXECUTE ON PROCEDURE mysql.rds_set_configuration TO 'mysql.session'@localhost",
+        ],
         store_retention: "BEGIN DECLARE was_logged INT DEFAULT @@sql_log_bin; \
             DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN ROLLBACK; SET sql_log_bin = was_logged; RESIGNAL; END; \
             SET sql_log_bin = 0; INSERT INTO mysql.rds_configuration VALUES ('binlog retention hours', hours, '') \
@@ -112,10 +120,17 @@ pub const DIALECT: Dialect = Dialect {
             WHERE waiter.trx_state = 'LOCK WAIT' GROUP BY 1",
         export_position: "SELECT REPLACE(@@gtid_executed, '\\n', '')",
         export_advice: |position| {
+            let logins =
+                "On 8.4, accounts with mysql_native_password need --mysql-native-password=ON.";
             match position {
-            "" => "It has no GTIDs; to replicate from the writer, give the cluster gtid_mode=ON first.".to_owned(),
-            position => format!("Its gtid_executed is '{position}', so it can replicate from the writer."),
-        }
+                "" => format!(
+                    "{logins} It has no GTIDs; to replicate from the writer, give the cluster gtid_mode=ON first."
+                ),
+                _ => format!(
+                    "{logins} Its gtid_executed is '{position}'. To replicate from the writer, start it with --gtid-mode=ON \
+                     --enforce-gtid-consistency=ON --event-scheduler=OFF, or its scheduled events would run twice."
+                ),
+            }
         },
     },
     reader: READER,
@@ -171,7 +186,7 @@ const READER: Reader = Reader {
         ("relay_log_recovery", "0"),
     ],
     // A client could otherwise make the server skip a transaction.
-    also_locked: &["gtid_next", "gtid_purged", "sql_replica_skip_counter"],
+    also_locked: &["gtid_mode", "gtid_next", "gtid_purged", "sql_replica_skip_counter"],
     accept: Connection::accept_with_sha2,
     source_version: "8.4.0",
     answers: &[
@@ -251,6 +266,7 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
     ("innodb_log_checksums", "1", AtRunTime, FORMAT),
     ("innodb_redo_log_encrypt", "0", AtRunTime, ENCRYPTION),
     ("innodb_undo_log_encrypt", "0", AtRunTime, ENCRYPTION),
+    ("default_table_encryption", "0", AtRunTime, ENCRYPTION),
     ("binlog_encryption", "0", AtRunTime, ENCRYPTION),
     ("innodb_extend_and_initialize", "0", AtRunTime, CACHE),
     ("innodb_doublewrite", "OFF", AtRunTime, CACHE),
@@ -303,6 +319,8 @@ const RESERVED: &[(&[&str], &str)] = &[
 const DEFAULTS: &[(&str, &str)] = &[
     // conda-forge's build has another default.
     ("character_set_server", "utf8mb4"),
+    // Most accounts from Aurora use it, and a restore or a clone has none of its source's parameters.
+    ("mysql_native_password", "ON"),
     // A starting server waits for a copy of the newest binary log, and recovery reads it.
     ("max_binlog_size", "8M"),
     ("binlog_expire_logs_seconds", "0"),

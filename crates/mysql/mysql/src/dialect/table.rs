@@ -76,6 +76,8 @@ pub struct Options {
     pub defaults: &'static [Pair],
     /// A series, and those of the options above that only it has.
     pub only_in: &'static [Pair],
+    /// A user's setting, and the default without which the server would not start with it.
+    pub implied: &'static [(Pair, Pair)],
     /// The options of a plugin that Aurora has built in, so that any option with its name loads it.
     pub audit: Option<[Pair; 2]>,
     /// The option for the size of a log that cannot be resized.
@@ -129,6 +131,9 @@ pub struct Sql {
     pub has_retention: &'static str,
     /// The options of the retention's table, and the statement that stores `hours` in it without logging that.
     pub retention_engine: &'static str,
+    /// With whose privileges the retention is set, and the statements that give the definer those.
+    pub retention_security: &'static str,
+    pub grant_retention: &'static [&'static str],
     pub store_retention: &'static str,
     /// Makes recovery independent of the binary log, and empties that.
     pub reset_binlog: &'static str,

@@ -86,7 +86,8 @@ impl Follower {
                 .context(CannotStart)?;
         server.board.set_lease(Duration::MAX);
         match server.wait_ready(&mut || check()) {
-            Err(error) if !server.board.has_recovered.load(Relaxed) => {
+            // MySQL looks at some of its options only after it has recovered.
+            Err(error) if !server.board.has_recovered.load(Relaxed) || server.exit().is_some() => {
                 return Err(error.context(CannotStart));
             }
             started => started?,

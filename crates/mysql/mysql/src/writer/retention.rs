@@ -38,7 +38,7 @@ pub fn define_procedures(
     let show =
         "() SQL SECURITY INVOKER SELECT name, value, description FROM mysql.rds_configuration";
     let set = format!(
-        "(setting TEXT, hours TEXT) SQL SECURITY INVOKER BEGIN \
+        "(setting TEXT, hours TEXT) SQL SECURITY {} BEGIN \
          IF NOT (LOWER(setting) <=> 'binlog retention hours') THEN SIGNAL SQLSTATE '45000' \
          SET MESSAGE_TEXT = 'Unknown setting; Sixfold has only ''binlog retention hours'''; END IF; \
          IF hours NOT RLIKE '^[0-9]+$' OR hours NOT BETWEEN 1 AND 2160 THEN SIGNAL SQLSTATE '45000' \
@@ -46,10 +46,11 @@ pub fn define_procedures(
          IF hours IS NOT NULL AND NOT @@log_bin THEN SIGNAL SQLSTATE '45000' \
          SET MESSAGE_TEXT = 'This server has no binary log; on the writer, remove the parameter log_bin=OFF and reboot it'; END IF; \
          COMMIT; {} END",
-        sql.store_retention
+        sql.retention_security, sql.store_retention
     );
     statements.extend((sql.replace_procedure)("mysql.rds_show_configuration", show));
     statements.extend((sql.replace_procedure)("mysql.rds_set_configuration", &set));
+    statements.extend(sql.grant_retention.iter().map(|grant| (*grant).to_owned()));
     run_unlogged(session, dialect, &statements)
 }
 

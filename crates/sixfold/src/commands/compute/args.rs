@@ -152,7 +152,7 @@ pub(crate) struct Tuning {
     #[arg(long, value_name = "on|off", num_args = 0..=1, default_missing_value = "on", ignore_case = true,
         hide_possible_values = true, value_parser = clap::builder::BoolishValueParser::new())]
     pub write_forwarding: Option<bool>,
-    /// Set a PostgreSQL parameter; may be repeated.
+    /// Set a parameter of the database server; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
     pub set: Vec<(String, String)>,
 }

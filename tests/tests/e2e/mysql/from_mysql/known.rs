@@ -24,7 +24,7 @@ const BEFORE: &str = r#"CREATE DATABASE known COLLATE latin1_bin; USE known; SET
     CREATE SPATIAL REFERENCE SYSTEM 70000 NAME 'own' DEFINITION 'GEOGCS["own",DATUM["own",SPHEROID["own",6378137,298.25]],PRIMEM["Greenwich",0],UNIT["degree",0.017453292519943278],AXIS["Lat",NORTH],AXIS["Lon",EAST]]';
     CREATE TABLE places (p POINT NOT NULL SRID 70000, SPATIAL (p)); INSERT INTO places VALUES (ST_SRID(POINT(1, 2), 70000));
     CREATE TABLESPACE shared; CREATE TABLE faces (id INT AUTO_INCREMENT PRIMARY KEY, a VARCHAR(2) NOT NULL DEFAULT '😀?',
-        b VARCHAR(9) DEFAULT (CONCAT('😁', a)), c CHAR(1) CHARSET utf16 DEFAULT '😁', g CHAR(2) CHARSET gb18030) TABLESPACE shared;
+        b VARCHAR(9) DEFAULT (CONCAT('😁', a)), c CHAR(1) CHARSET utf16 DEFAULT '😁', g CHAR(2) CHARSET gb18030, f FLOAT NOT NULL DEFAULT 1.2345678) TABLESPACE shared;
     INSERT INTO faces (g) VALUES ('表');
     CREATE TABLE memory (id INT) ENGINE = MEMORY; INSERT INTO memory VALUES (1);
     CREATE TABLE large (a VARCHAR(9), b BIGINT UNSIGNED, n INT, PRIMARY KEY (a, b)) COMPRESSION = 'zlib'; SET cte_max_recursion_depth = 41000;
@@ -51,7 +51,7 @@ const LOGGED: &str = "USE known; UPDATE mysql.rds_heartbeat2 SET value = 1; INSE
     BEGIN; INSERT INTO faces () VALUES (), (); ROLLBACK;
     SET binlog_format = STATEMENT; UPDATE keyless SET n = CRC32(UUID()) DIV 2; SET binlog_format = ROW";
 /// The last statement stops replication.
-const UNLOGGED: &str = "USE known; SET sql_log_bin = 0; UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1;
+const UNLOGGED: &str = "USE known; SET sql_log_bin = 0, sql_mode = ''; UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1;
     UPDATE documents SET j = JSON_ARRAY(0, 5) WHERE JSON_TYPE(j) = 'ARRAY'; ALTER TABLE typed ADD CHECK (y <> 1999);
     CREATE PROCEDURE unseen() DO 0; INSERT INTO mysql.time_zone_name VALUES ('Later', 1); INSERT INTO enums VALUES (3, 'a');
     SET sql_log_bin = 1; UPDATE enums SET e = 'b' WHERE id = 3";
@@ -82,8 +82,8 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
     let mut root = connect(port)?;
     for (query, expected) in [
         (
-            "INSERT INTO known.faces () VALUES (); SELECT CONCAT_WS(' ', id, HEX(b), HEX(c)) FROM known.faces WHERE id > 1",
-            "4 F09F9881F09F98803F D83DDE01",
+            "INSERT INTO known.faces () VALUES (); SELECT CONCAT_WS(' ', id, HEX(b), HEX(c), ROUND(f, 7)) FROM known.faces WHERE id > 1",
+            "4 F09F9881F09F98803F D83DDE01 1.2345678",
         ),
         ("SELECT SUM(id) FROM mysql.notes", "3"),
         ("SELECT Name FROM mysql.time_zone_name", "Later"),
@@ -94,11 +94,14 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
         ),
         ("SELECT COUNT(*) FROM mysql.slave_master_info", "0"),
         ("SELECT COUNT(*) FROM information_schema.tables WHERE table_name LIKE 'sixfold%'", "0"),
-        ("CALL mysql.rds_set_configuration('binlog retention hours', 1); SELECT 1", "1"),
     ] {
         let found = value(&mut root, query)?;
         ensure!(found == expected, "{query}: {found}");
     }
+    let retain = "CALL mysql.rds_set_configuration('binlog retention hours', 1); CALL mysql.rds_show_configuration";
+    ensure!(login(port, "admin", "secret")?.query(retain)?.get("value") == Some("1"));
+    let refused = login(port, "clerk", "second")?.query(retain);
+    ensure!(refused.is_err_and(|error| error.code() == Some(1370)), "anyone sets the retention");
     ensure!(root.query("SHOW REPLICA STATUS")?.rows.is_empty(), "the source is not forgotten");
     Ok(())
 }

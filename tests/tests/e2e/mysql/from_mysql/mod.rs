@@ -135,13 +135,16 @@ fn read_all(port: u16) -> Result<BTreeMap<String, Vec<String>>> {
             "referential_constraints WHERE constraint_schema",
         ),
         (
-            "routine_name, routine_definition, definer, sql_mode, database_collation",
+            "routine_name, TRIM(';' FROM routine_definition), definer, sql_mode, database_collation",
             "routines WHERE routine_schema",
         ),
-        ("trigger_name, action_statement, action_order, definer", "triggers WHERE trigger_schema"),
+        (
+            "trigger_name, TRIM(';' FROM action_statement), action_order, definer",
+            "triggers WHERE trigger_schema",
+        ),
         ("table_name, definer, security_type", "views WHERE table_schema"),
         (
-            "event_name, event_definition, definer, time_zone, execute_at, starts, status",
+            "event_name, TRIM(';' FROM event_definition), definer, time_zone, execute_at, starts, status",
             "events WHERE event_schema",
         ),
     ] {

@@ -10,6 +10,11 @@ use super::{ensure_equal, with_import};
 /// A change of the source, words of the refusal, and the statement that undoes the change.
 const REFUSED: [(&str, &str, &str); 8] = [
     (
+        "CREATE TABLE known.days (at TIMESTAMP, KEY day ((DATE(at))), n INT, KEY ((n + 1))); SET GLOBAL time_zone = '+10:00'",
+        "after the cutover: known.days (day)\n",
+        "DROP TABLE known.days; SET GLOBAL time_zone = DEFAULT",
+    ),
+    (
         "REVOKE TRIGGER ON *.* FROM rds_superuser_role",
         "GRANT TRIGGER ON *.*",
         "GRANT TRIGGER ON *.* TO rds_superuser_role",
@@ -44,11 +49,6 @@ const REFUSED: [(&str, &str, &str); 8] = [
         "known.broken",
         "DROP VIEW known.broken",
     ),
-    (
-        "CREATE USER old IDENTIFIED WITH mysql_native_password BY 'pw'",
-        "--set mysql_native_password=ON (for old@%)",
-        "DO 0",
-    ),
 ];
 
 fn ensure_refused(import: &Import<'_>, words: &str) -> Result<()> {
@@ -68,10 +68,15 @@ fn the_checks_name_what_is_in_the_way() -> Result<()> {
             ensure_refused(import, words)?;
             source.query(undo)?;
         }
-        import.cluster.run("cluster modify main --set mysql_native_password=ON")?;
+        source.query(
+            "CREATE USER old IDENTIFIED WITH mysql_native_password BY 'pw', near@'10.0.%'",
+        )?;
+        import.cluster.run("cluster modify main --set mysql_native_password=OFF")?;
+        ensure_refused(import, "--set mysql_native_password=ON (for old@%)")?;
+        import.cluster.run("cluster modify main --unset mysql_native_password")?;
         let said = String::from_utf8(import.command(&["--check"]).output()?.stderr)?;
         let advice = "warning: settings are not imported; give the cluster: --set event_scheduler=OFF --set restrict_fk_on_non_standard_key=OFF\n";
-        ensure!(said == advice, "{said}");
+        ensure!(said.ends_with(advice) && said.contains("the host '%': near@10.0.%"), "{said}");
         source.query(
             "USE known; CREATE TABLE blobs (b LONGBLOB); INSERT INTO blobs VALUES (X'FF');
              CREATE TABLE documents (j JSON) SELECT JSON_ARRAY(b) AS j FROM blobs",

@@ -25,6 +25,8 @@ impl Stock {
             "--bind-address=127.0.0.1",
             "--socket=s",
             "--mysqlx=0",
+            "--gtid-mode=ON",
+            "--enforce-gtid-consistency=ON",
         ]);
         command.args(["--secure-file-priv=NULL", &format!("--port={port}"), "--datadir"]).arg(data);
         Ok(Stock(command.stderr(Stdio::null()).spawn()?, port))
@@ -112,18 +114,20 @@ fn check_master_user(series: &str) -> Result<()> {
     let run = |endpoint: &str, user: &str, password: &str, sql: &str| {
         let mut endpoints = shown["endpoints"].as_array().into_iter().flatten();
         let found = endpoints.find(|one| one["name"] == endpoint).context("no such endpoint")?;
-        let (_, port) = found["addresses"][0]
+        let (host, port) = found["addresses"][0]
             .as_str()
             .and_then(|address| address.rsplit_once(':'))
             .context("no address")?;
         let mut command = client(&mysql_program(series, "mysql")?.to_string_lossy(), port.parse()?);
-        command.args(["--user", user, "-NBe", sql]).env("MYSQL_PWD", password);
+        command.args(["--host", host, "--user", user, "-NBe", sql]).env("MYSQL_PWD", password);
         anyhow::Ok(String::from_utf8(output(&mut command)?)?)
     };
     eventually(|| run("writer", "o'wner", password, "DO 0"))?;
     let sql = "CREATE TABLE `a``b`.t SELECT 1 AS id; SELECT DISTINCT plugin FROM mysql.user; SELECT VERSION()";
     let said = run("writer", "o'wner", password, sql)?;
     ensure!(said.starts_with(&format!("caching_sha2_password\n{series}.")), "{said}");
+    let refused = dev.run("cluster modify shop --set lower_case_table_names=1");
+    ensure!(refused.is_err_and(|error| error.to_string().contains("with which it was created")));
     run("writer", "o'wner", password, "CREATE USER a, b; GRANT PROXY ON a TO b")?;
     for (user, password) in [("root", ""), ("o'wner", ""), ("o'wner", "it's; secre")] {
         let refused = run("writer", user, password, "DO 0");
@@ -151,8 +155,7 @@ fn check_consumers(series: &str) -> Result<()> {
     cluster.sixfold(&["export", "--to", &exported.to_string_lossy()])?;
     let stock = Stock::start(series, &exported)?;
     connect(stock.1)?.query(&format!(
-        "SET GLOBAL enforce_gtid_consistency = ON; SET GLOBAL gtid_mode = OFF_PERMISSIVE; SET GLOBAL gtid_mode = ON_PERMISSIVE;
-         SET GLOBAL gtid_mode = ON; CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_port = {port},
+        "CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_port = {port},
          source_user = 'root', source_auto_position = 1, source_connect_retry = 1, source_retry_count = 1000; START REPLICA"
     ))?;
     ledger.progress(20)?;

@@ -13,8 +13,7 @@ use crate::mysql::moves::{SLEEP, Sleeper, block_replay, column, id_of, listed, w
 use crate::mysql::readers::OWN_ROW;
 use crate::mysql::tools::{mysql_program, output};
 
-const GTIDS: [&str; 3] =
-    ["--replicas=1", "--set=gtid_mode=ON", "--set=enforce_gtid_consistency=ON"];
+const GTIDS: [&str; 2] = ["--replicas=1", "--set=gtid_mode=ON"];
 
 /// A session on the replica that has all of the writer's transactions.
 fn caught_up(root: &mut Session, replica: u16) -> Result<Session> {
@@ -72,6 +71,10 @@ fn check_read_only(cluster: &Cluster, root: &mut Session, replica: u16) -> Resul
         let said = refusal(&mut session, sql)?;
         ensure!(said.replace('-', " ").contains("read only"), "{sql}: {said}");
     }
+    // The replica logs this, and must not take the GTID of the writer's next transaction for it.
+    session.query("ANALYZE TABLE own")?;
+    root.query("CREATE TABLE next (id INT)")?;
+    caught_up(root, replica)?.query("TABLE a.next")?;
     for sql in ["SHOW BINARY LOG STATUS", "SHOW BINARY LOGS"] {
         ensure!(refusal(&mut session, sql)?.contains("writer endpoint"), "{sql}");
     }
@@ -79,6 +82,30 @@ fn check_read_only(cluster: &Cluster, root: &mut Session, replica: u16) -> Resul
     ensure!(format!("{dump:?}").contains("writer endpoint"), "{dump:?}");
     root.query("XA ROLLBACK 'x'")?;
     Ok(())
+}
+
+/// No comparison reads an index, or the accounts that a server has in memory.
+fn check_indexes_and_accounts(root: &mut Session, replica: u16) -> Result<()> {
+    const ZONE: &str = "SET time_zone = '+10:00'";
+    const ROW: &str = "INSERT INTO days VALUES ('2021-01-02 03:00:00')";
+    root.query("CREATE TABLE days (at TIMESTAMP, KEY day ((DATE(at)))); CREATE USER locked")?;
+    let find = format!(
+        "{ZONE}; SELECT COUNT(*) FROM a.days FORCE INDEX (day) WHERE DATE(at) = '2021-01-02'"
+    );
+    root.query(&format!("{ZONE}; BEGIN; INSERT INTO next VALUES (1); {ROW}; COMMIT"))?;
+    ensure!(value(&mut caught_up(root, replica)?, &find)? == "1");
+    root.query(&format!(
+        "SET time_zone = '+00:00'; BEGIN; DELETE FROM next; {ZONE}; {ROW}; COMMIT"
+    ))?;
+    wait_for(replica, &find, "2")?;
+    root.query("UPDATE mysql.user SET account_locked = 'Y' WHERE user = 'locked'")?;
+    caught_up(root, replica)?;
+    root.query("FLUSH LOCAL PRIVILEGES")?;
+    eventually(|| {
+        let refused = login(replica, "locked", "").err().context("a locked account gets in")?;
+        ensure!(format!("{refused:#}").contains("Account is locked"), "{refused:#}");
+        Ok(())
+    })
 }
 
 fn check_drain(root: &mut Session, replica: u16) -> Result<()> {
@@ -143,6 +170,7 @@ fn check_replica(series: &str) -> Result<()> {
     root.query("CREATE DATABASE a; USE a; CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)")?;
     check_read_only(&cluster, &mut root, replica)?;
     check_drain(&mut root, replica)?;
+    check_indexes_and_accounts(&mut root, replica)?;
     check_comparison(&cluster, series, &mut root, replica)
 }
 

@@ -114,10 +114,24 @@ pub const DIALECT: Dialect = Dialect {
         definition: &DEFINITION,
         functions: "SELECT 1 FROM information_schema.routines WHERE routine_schema <> 'sys' AND routine_type = 'FUNCTION'",
         of_view: "definer, security_type, check_option",
+        // A trigger that was created among other statements ends with their semicolon, which the copy's does not.
         of_trigger: "event_object_table, event_manipulation, action_timing, action_order, definer, sql_mode, \
-            SHA2(action_statement, 256)",
+            SHA2(REGEXP_REPLACE(action_statement, '[;[:space:]]+$', ''), 256)",
     },
 };
+
+/// A query for the indexes whose entries are computed from a `TIMESTAMP`, also through a virtual column.
+macro_rules! zoned_indexes {
+    () => {
+        "SELECT DISTINCT CONCAT(table_schema, '.', table_name, ' (', index_name, ')') FROM (SELECT table_schema, table_name, \
+         index_name, IFNULL(expression, generation_expression) AS formula FROM information_schema.statistics \
+         LEFT JOIN information_schema.columns USING (table_schema, table_name, column_name) \
+         WHERE expression IS NOT NULL OR extra LIKE 'VIRTUAL%') computed JOIN information_schema.columns USING (table_schema, table_name) \
+         WHERE (data_type = 'timestamp' OR extra LIKE 'VIRTUAL%' AND (table_schema, table_name) IN (SELECT table_schema, table_name \
+         FROM information_schema.columns WHERE data_type = 'timestamp')) \
+         AND LOCATE(CONCAT('`', REPLACE(column_name, '`', '``'), '`'), CONVERT(formula USING utf8mb4) COLLATE utf8mb4_general_ci)"
+    };
+}
 
 const CHECKS: Checks = Checks {
     // Earlier releases have other names for replication's statements and variables.
@@ -147,6 +161,15 @@ const CHECKS: Checks = Checks {
     )],
     refused: &[
         (
+            concat!(
+                zoned_indexes!(),
+                " AND NOT (CONVERT_TZ('2026-01-09', '+00:00', @@GLOBAL.time_zone) = '2026-01-09' \
+                 AND CONVERT_TZ('2026-07-14', '+00:00', @@GLOBAL.time_zone) = '2026-07-14')"
+            ),
+            "these indexes compute their entries from a TIMESTAMP, and the copy would do that in UTC, which is not the source's \
+             time zone; drop them on the source, and create them again after the cutover",
+        ),
+        (
             "SELECT schema_name FROM information_schema.schemata WHERE default_encryption = 'YES'",
             "these databases have DEFAULT ENCRYPTION='Y', in place of which Sixfold encrypts volumes; alter them first",
         ),
@@ -161,6 +184,16 @@ const CHECKS: Checks = Checks {
         ),
     ],
     warnings: &[
+        (
+            "SELECT CONCAT(User, '@', Host) FROM mysql.user WHERE Host NOT IN ('%', 'localhost') AND account_locked = 'N' \
+             AND User NOT LIKE 'rds%'",
+            "these accounts are tied to their clients' addresses, but a server sees that of its router; rename them to the host '%'",
+        ),
+        (
+            zoned_indexes!(),
+            "these indexes compute their entries from a TIMESTAMP, and the copy does that in UTC; if the application's sessions \
+             have another time zone, create them again in such a session after the cutover",
+        ),
         (
             "SELECT CONCAT('plugin ', name) FROM mysql.plugin UNION ALL SELECT CONCAT('function ', name) FROM mysql.func \
              UNION ALL SELECT CONCAT('component ', component_urn) FROM mysql.component",
