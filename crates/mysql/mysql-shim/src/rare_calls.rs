@@ -115,6 +115,11 @@ unsafe fn open_stream(path: *const c_char, mode: *const c_char) -> *mut libc::FI
         let writes =
             || CStr::from_ptr(mode).to_bytes().iter().any(|letter| b"wa+".contains(letter));
         if is_guarded && writes() && !matches!(place(path), Place::Outside | Place::Local) {
+            // `FLUSH TABLES t WITH READ LOCK` describes the table for an import of its file, which is refused. The server
+            // crashes if it cannot write that.
+            if CStr::from_ptr(path).to_bytes().ends_with(b".cfg") {
+                return raw::fopen(c"/dev/null".as_ptr(), mode);
+            }
             ipc::sys::set_errno(libc::EPERM);
             return std::ptr::null_mut();
         }

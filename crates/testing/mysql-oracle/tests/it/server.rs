@@ -63,11 +63,8 @@ impl Directory {
 
     pub fn log(&self) -> String {
         let log = fs::read_to_string(self.root.path().join("server.log")).unwrap_or_default();
-        let lines: Vec<_> = log
-            .lines()
-            .filter(|line| !line.starts_with(" #") && !line.contains("[Warning]"))
-            .collect();
-        lines[lines.len().saturating_sub(40)..].join("\n")
+        let lines: Vec<_> = log.lines().filter(|line| !line.contains("[Warning]")).collect();
+        lines[lines.len().saturating_sub(100)..].join("\n")
     }
 
     /// Fails if the oracle has found anything, or has stopped checking.

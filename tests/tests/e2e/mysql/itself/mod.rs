@@ -102,6 +102,7 @@ fn lose_the_cache_and_fail_over(series: &str) -> Result<()> {
          ALTER TABLE t ADD KEY prefix (v(700)); DELETE FROM audit",
         numbers(1500)
     ))?;
+    root.query("FLUSH TABLES t WITH READ LOCK; UNLOCK TABLES")?;
     check_refusals(&mut root)?;
     verify(&cluster)?;
 
