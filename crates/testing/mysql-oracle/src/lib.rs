@@ -69,15 +69,24 @@ unsafe fn remove(path: *const c_char) -> c_int {
     unsafe {
         let name = Path::new(OsStr::from_bytes(CStr::from_ptr(path).to_bytes()));
         let mut result = None;
-        if files::classify(name) == Kind::Space {
-            // No cut may come between the two steps.
-            with_model(|model| {
+        // No cut may come between the two steps, or find the file just before it goes.
+        with_model(|model| {
+            if files::classify(name) == Kind::Space {
                 model.delete(name);
-                result = Some(raw::unlinkat(libc::AT_FDCWD, path, 0));
-            });
-        }
+            }
+            result = Some(raw::unlinkat(libc::AT_FDCWD, path, 0));
+        });
         result.unwrap_or_else(|| raw::unlinkat(libc::AT_FDCWD, path, 0))
     }
+}
+
+/// Waits for a cut, which goes through the files by their names.
+unsafe fn move_file(from: *const c_char, to: *const c_char) -> c_int {
+    // SAFETY: the caller's promise about both paths.
+    let rename = || unsafe { libc::renameat(libc::AT_FDCWD, from, libc::AT_FDCWD, to) };
+    let mut result = None;
+    with_model(|_| result = Some(rename()));
+    result.unwrap_or_else(rename)
 }
 
 #[used]
@@ -92,4 +101,5 @@ export! {
     fn pread64 (fd: c_int, into: *mut u8, length: size_t, at: off_t) -> ssize_t = read_at;
     fn pwrite64 (fd: c_int, from: *const u8, length: size_t, at: off_t) -> ssize_t = write_at;
     fn unlink (path: *const c_char) -> c_int = remove;
+    fn rename (from: *const c_char, to: *const c_char) -> c_int = move_file;
 }
