@@ -1,4 +1,4 @@
-//! Sixfold beside MariaDB: sysbench, replica lag, reopening, failover, import and the daemon's memory. Every system has
+//! Sixfold beside stock servers: sysbench, replica lag, reopening, failover, import and the daemon's memory. Every system has
 //! two replicas throughout, and the systems take turns.
 
 use std::io::{BufRead as _, BufReader};
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::clients::{Ports, Running, Session, catch_up, login, output, until};
-use super::systems::{Ours, stock};
+use super::stock;
+use super::systems::Ours;
 use super::{Arguments, ROUNDS, median, throughput};
 use crate::cpu;
 
@@ -71,17 +72,18 @@ fn reopen(arguments: &Arguments, ours: &Ours, (done, total): (u32, u32)) -> Resu
 
 /// Returns the lines of a table.
 pub fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
-    let (durable, _durable_servers) = stock(dir, 1)?;
-    let (unsynced, _unsynced_servers) = stock(dir, 10_000)?;
-    let ours = Ours::up(dir.join("cluster"), &arguments.files, 2, &[])?;
+    let (durable, _durable_servers) = stock::start(dir, arguments, 1)?;
+    let (unsynced, _unsynced_servers) = stock::start(dir, arguments, 10_000)?;
+    let ours = Ours::up(dir.join("cluster"), arguments, 2, &[])?;
     let ports = [ours.ports, durable.ports, unsynced.ports];
     ports.into_iter().try_for_each(|ports| arguments.sysbench().prepare(ports))?;
     let (few, many) = (arguments.transactions, 11 * arguments.transactions);
     let after_few = reopen(arguments, &ours, (0, few))?;
     let after_many = reopen(arguments, &ours, (few, many))?;
 
+    let name = arguments.server_name();
     let mut lines = vec![
-        "| | Sixfold | MariaDB, replicas sync their relay logs | MariaDB, they do not |".to_owned(),
+        format!("| | Sixfold | {name}, replicas sync their relay logs | {name}, they do not |"),
         "|---|---|---|---|".to_owned(),
     ];
     let systems = [ours.system()?, durable, unsynced];
@@ -105,7 +107,7 @@ pub fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
             "| From killing the writer to the next commit, {after} | {failover:.2} | | |"
         ));
         lines.push(format!(
-            "| Of that, opening the volume and starting MariaDB, s | {opening:.2} | | |"
+            "| Of that, opening the volume and starting {name}, s | {opening:.2} | | |"
         ));
     }
     eprintln!("import ...");

@@ -1,11 +1,12 @@
 //! `mysql`: the MySQL edition.
 //!
-//! Reading order: [`clients`], [`systems`], [`throughput`], then the parts [`compare`], [`replay`] and [`moves`].
+//! Reading order: [`clients`], [`systems`], [`stock`], [`throughput`], then the parts [`compare`], [`replay`] and [`moves`].
 
 mod clients;
 mod compare;
 mod moves;
 mod replay;
+mod stock;
 mod systems;
 mod throughput;
 
@@ -25,7 +26,7 @@ const ROUNDS: usize = 3;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Part {
-    /// Sixfold beside MariaDB, each with two replicas.
+    /// Sixfold beside stock servers, each with two replicas.
     Compare,
     /// sysbench with and without the binary log, on clusters without replicas.
     Binlog,
@@ -39,11 +40,15 @@ enum Part {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:\n  \
     sixfold-bench mysql\n  \
+    sixfold-bench mysql --engine-version 8.4 --parts compare\n  \
     sixfold-bench mysql --parts moves --minutes 30")]
 pub struct Arguments {
     /// What to measure.
     #[arg(long, value_delimiter = ',', default_value = "compare,binlog,replay")]
     parts: Vec<Part>,
+    /// Measures this series of MySQL, and not MariaDB.
+    #[arg(long, value_parser = ["8.4", "9.7"])]
+    engine_version: Option<String>,
     /// Seconds of each measurement.
     #[arg(long, default_value_t = 6)]
     seconds: u32,
@@ -67,6 +72,10 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    fn server_name(&self) -> &'static str {
+        if self.engine_version.is_some() { "MySQL" } else { "MariaDB" }
+    }
+
     fn sysbench(&self) -> Sysbench {
         Sysbench { rows: self.rows, seconds: self.seconds }
     }
@@ -77,8 +86,8 @@ fn median(values: impl IntoIterator<Item = f64>) -> f64 {
 }
 
 fn binlog(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
-    let on = Ours::up(dir.join("on"), &arguments.files, 0, &[])?;
-    let off = Ours::up(dir.join("off"), &arguments.files, 0, &["--set=log_bin=OFF"])?;
+    let on = Ours::up(dir.join("on"), arguments, 0, &[])?;
+    let off = Ours::up(dir.join("off"), arguments, 0, &["--set=log_bin=OFF"])?;
     let systems = [on.system()?, off.system()?];
     systems.iter().try_for_each(|system| arguments.sysbench().prepare(system.ports))?;
     let mut lines = vec!["| No replicas | Binary log on | Off |\n|---|---|---|".to_owned()];

@@ -120,7 +120,7 @@ fn summarize(samples: &[Sample]) -> Vec<String> {
 
 /// Returns the lines of a table.
 pub fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
-    let ours = Ours::up(dir.join("cluster"), &arguments.files, 1, &[])?;
+    let ours = Ours::up(dir.join("cluster"), arguments, 1, &[])?;
     let sysbench = Sysbench { rows: ROWS, seconds: arguments.minutes * 60 };
     sysbench.prepare(ours.ports)?;
     let replica = ours.replica_ports()?[0];

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::clients::{Ports, catch_up, login};
-use super::systems::{Ours, stock};
+use super::stock;
+use super::systems::Ours;
 use super::{Arguments, ROUNDS, median};
 
 /// What is slow to replay: a name, its preparation and the statement.
@@ -64,11 +65,11 @@ fn time_to_current(
 
 /// Returns the lines of a table.
 pub fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
-    let (unsynced, _servers) = stock(dir, 10_000)?;
+    let (unsynced, _servers) = stock::start(dir, arguments, 10_000)?;
     let unsynced = unsynced.ports;
-    let ours = Ours::up(dir.join("cluster"), &arguments.files, 2, &[])?;
+    let ours = Ours::up(dir.join("cluster"), arguments, 2, &[])?;
     [ours.ports, unsynced].into_iter().try_for_each(|ports| arguments.sysbench().prepare(ports))?;
-    let mut lines = vec!["| | Sixfold | MariaDB |\n|---|---|---|".to_owned()];
+    let mut lines = vec![format!("| | Sixfold | {} |\n|---|---|---|", arguments.server_name())];
     let replicas = ours.replica_ports()?;
     for slow @ [name, ..] in SLOW {
         eprintln!("{name} ...");

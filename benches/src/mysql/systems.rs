@@ -1,4 +1,4 @@
-//! The systems that are measured: Sixfold, and MariaDB with two semi-synchronous replicas.
+//! What is known of a system that is measured, and Sixfold as one.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -9,72 +9,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::clients::{Ports, Running, login, number_after, output, until};
-use crate::arguments::Files;
+use super::Arguments;
+use super::clients::{Ports, Running, login, number_after, until};
 use crate::sixfold::free_port_pair;
 
-const SETTINGS: [&str; 2] = ["innodb_buffer_pool_size=512M", "max_connections=300"];
-const SEMI_SYNCHRONOUS: [&str; 8] = [
-    "log_bin=binlog",
-    "log_slave_updates=1",
-    "binlog_format=ROW",
-    "sync_binlog=1",
-    "innodb_log_file_size=512M",
-    "rpl_semi_sync_slave_enabled=1",
-    "rpl_semi_sync_master_wait_point=AFTER_SYNC",
-    "rpl_semi_sync_master_timeout=3600000",
-];
+pub const SETTINGS: [&str; 2] = ["innodb_buffer_pool_size=512M", "max_connections=300"];
 
 /// Where a running system takes clients, and its processes.
 pub struct System {
     pub ports: Ports,
     /// Of the writer, of the replicas, and of the rest: storage nodes, router and control plane.
     pub pids: [Vec<u32>; 3],
-}
-
-/// With a `sync_relay_log` of 1, a replica syncs every event before it acknowledges; 10000 is MariaDB's default.
-pub fn stock(dir: &Path, sync_relay_log: u32) -> Result<(System, Vec<Running>)> {
-    let (mut ports, mut servers) = (Vec::new(), Vec::new());
-    for id in 1..=3 {
-        let (data, port) =
-            (format!("--datadir={}/stock-{sync_relay_log}-{id}", dir.display()), free_port_pair()?);
-        let installer =
-            ["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal"];
-        output(Command::new("mariadb-install-db").args(installer).arg(&data))?;
-        let mut server = Command::new("/usr/sbin/mariadbd");
-        server.args([
-            "--no-defaults",
-            "--user=root",
-            "--bind-address=127.0.0.1",
-            "--socket=s",
-            &data,
-        ]);
-        server.args([format!("--port={port}"), format!("--server-id={id}")]);
-        server.args(SETTINGS.iter().chain(&SEMI_SYNCHRONOUS).map(|setting| format!("--{setting}")));
-        server.arg(format!("--sync-relay-log={sync_relay_log}"));
-        servers.push(Running(server.stderr(Stdio::null()).spawn()?));
-        let mut session = until(|| login(port))?;
-        if let Some(writer) = ports.first() {
-            let source =
-                format!("master_host = '127.0.0.1', master_port = {writer}, master_user = 'root'");
-            session.query(&format!(
-                "CHANGE MASTER TO {source}, master_use_gtid = slave_pos; START SLAVE"
-            ))?;
-        } else {
-            session.query("SET GLOBAL rpl_semi_sync_master_enabled = 1")?;
-        }
-        ports.push(port);
-    }
-    let mut writer = login(ports[0])?;
-    until(|| {
-        let clients = writer.query("SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'")?;
-        (clients.get("Value") == Some("2")).then_some(()).context("no semi-synchronous replicas")
-    })?;
-    let mut writer: Vec<u32> = servers.iter().map(|server| server.0.id()).collect();
-    let replicas = writer.split_off(1);
-    let system = System { ports: Ports(ports[0], ports[1]), pids: [writer, replicas, Vec::new()] };
-    servers.reverse();
-    Ok((system, servers))
 }
 
 pub struct Ours {
@@ -86,13 +31,19 @@ pub struct Ours {
 }
 
 impl Ours {
-    pub fn up(dir: PathBuf, files: &Files, replicas: usize, options: &[&str]) -> Result<Ours> {
+    pub fn up(
+        dir: PathBuf,
+        arguments: &Arguments,
+        replicas: usize,
+        options: &[&str],
+    ) -> Result<Ours> {
         let beside = std::env::current_exe()?.with_file_name("sixfold");
-        let binary = files.sixfold().map_or(beside, Path::to_path_buf);
+        let binary = arguments.files.sixfold().map_or(beside, Path::to_path_buf);
         let port = free_port_pair()?;
         let mut up = Command::new(&binary);
         up.args(["dev", "up", "--engine=mysql", "--backup=off", &format!("--replicas={replicas}")])
             .args(options);
+        up.args(arguments.engine_version.iter().map(|series| format!("--engine-version={series}")));
         up.arg(format!("--port={port}")).args(SETTINGS.map(|setting| format!("--set={setting}")));
         let mut up = Running(up.arg("--dir").arg(&dir).stdout(Stdio::piped()).spawn()?);
         let mut line = String::new();
