@@ -39,10 +39,11 @@ impl Volume {
     }
 
     fn replace_files(&mut self, data: &Path) -> io::Result<()> {
+        let mut unwritten = Vec::new();
         for path in files::find(data, Kind::Space)? {
             match files::first_page(&path) {
                 Some(first) => self.replace_space(&path, first)?,
-                None => fs::remove_file(path)?,
+                None => unwritten.push(path),
             }
         }
         files::find(data, Kind::Log)?.iter().try_for_each(fs::remove_file)?;
@@ -50,7 +51,9 @@ impl Volume {
             self.counters.iter().flat_map(|(table, (counters, _))| counters.encode(*table));
         let log = FreshLog::new(self.lsn, &counters.collect::<Vec<u8>>());
         let file = File::create(data.join(FreshLog::PATH))?;
-        file.write_all_at(&log.bytes, 0).and_then(|()| file.set_len(log.file_bytes))
+        file.write_all_at(&log.bytes, 0).and_then(|()| file.set_len(log.file_bytes))?;
+        // These go last, because the thread that is creating one ends the server if it misses it.
+        unwritten.iter().try_for_each(fs::remove_file)
     }
 
     fn replace_space(&mut self, path: &Path, first: Vec<u8>) -> io::Result<()> {

@@ -144,9 +144,8 @@ impl Outcome {
 
     unsafe extern "C" fn text(&mut self, start: *const u8, length: usize) -> c_int {
         // SAFETY: a value has so many bytes, and an empty one may have no address.
-        let bytes =
-            if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(start, length) } };
-        self.push(Some(bytes.to_vec()))
+        let bytes = (length > 0).then(|| unsafe { std::slice::from_raw_parts(start, length) });
+        self.push(Some(bytes.unwrap_or_default().to_vec()))
     }
 
     extern "C" fn done(&mut self, _status: c_uint, _warnings: c_uint, changed: u64) {

@@ -13,6 +13,8 @@ use crate::import::tables::SystemTable;
 /// Work on the copy in this directory, for which the source is read.
 pub type Step = fn(&mut Remote, &Programs, &Path, Wait<'_>) -> Result<()>;
 
+type FromRow = fn(Vec<String>) -> Option<String>;
+
 pub struct Dialect {
     /// The server's name, as [`Programs::name`] has it.
     pub name: &'static str,
@@ -56,7 +58,7 @@ pub struct Source {
     /// Given tables, keeps writes out of them.
     pub lock: fn(&[String]) -> String,
     /// Lists the prepared XA transactions, and gives the identifier in a row of that list.
-    pub prepared: (&'static str, fn(Vec<String>) -> Option<String>),
+    pub prepared: (&'static str, FromRow),
     /// Given the end of a query for the users' tables, shows something that DDL changes.
     pub ddl_marks: fn(&str) -> String,
 }
