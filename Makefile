@@ -30,6 +30,8 @@ help:
 	@echo "make test-full       Run all cases, seeds and suites, or resume that (PARTS=N, ONLY='WORD !WORD')"
 	@echo "make test-postgres   Run only PostgreSQL's regression, isolation and contrib suites (ARGS=SUITE)"
 	@echo "make test-mariadb    Run only MariaDB's InnoDB tests (ARGS=WORD)"
+	@echo "make test-mysql      Run only MySQL's InnoDB tests (ARGS=WORD)"
+	@echo "make test-django     Run Django's tests on MySQL, across a failover (ARGS='LABEL LABEL', or ARGS=all)"
 	@echo "make test-mysql-pages Compare MySQL's page writes with the pages built from its redo (ARGS=WORD)"
 	@echo "make test-drivers    Run psycopg's and asyncpg's suites through write forwarding"
 	@echo "make test-kubernetes Test the chart and the operator on three nodes (bench-kubernetes times them)"
@@ -142,7 +144,7 @@ test-instructions: install-ci
 
 # Other projects' own test suites
 
-.PHONY: test-postgres test-mariadb test-mysql-pages test-drivers
+.PHONY: test-postgres test-mariadb test-mysql test-mysql-pages test-django test-drivers
 MARIADB_SUITE = tools/run $(VENV)/python tests/python/mariadb_suite.py --sixfold target/release/sixfold
 
 test-postgres: install install-bzip2 $(if $(filter-out 15,$(PG)),install-bison install-flex) build
@@ -154,6 +156,16 @@ test-mariadb: install install-mysql build
 	  --server "$$(tools/run printenv SIXFOLD_MARIADBD || echo /usr/sbin/mariadbd)" $(ARGS)
 	$(MARIADB_SUITE) --packages target/tools/mariadb-test-11.8 --report target/mariadb-suite-11.8.txt \
 	  --server "$$(tools/run printenv SIXFOLD_MARIADBD_11_8)" $(ARGS)
+
+test-mysql: install build
+	@tools/install venv mysql-test-9.7
+	tools/run $(VENV)/python tests/python/mysql_suite.py --sixfold target/release/sixfold \
+	  --packages target/tools/mysql-test-9.7 --report target/mysql-suite.txt $(ARGS)
+
+test-django: install build
+	@tools/install django mysql-8.4 mysql-9.7
+	for series in 8_4 9_7; do tools/run target/tools/django/venv/bin/python tests/python/django_suite.py \
+	  --sixfold target/release/sixfold --server "$$(tools/run printenv SIXFOLD_MYSQLD_$$series)" --tests target/tools/django/tests $(ARGS); done
 
 test-mysql-pages: install
 	@tools/install venv mysql-8.4 mysql-9.7 mysql-test-9.7
@@ -172,6 +184,8 @@ test-drivers: install install-venv install-drivers
 SEEDS ?= 200
 HOURS ?= 2
 REPORT ?= target/soak.md
+BENCH_NEEDS_8.4 := mysql-8.4
+BENCH_NEEDS_9.7 := mysql-9.7
 BENCH_NEEDS_backup := bench
 BENCH_NEEDS_bandwidth := bench
 BENCH_NEEDS_blue-green := pg18 proxies

@@ -134,6 +134,14 @@ driver_version() {
     sed -n "s/^$1.*==//p" "${packages[0]}"
 }
 
+# Only Django's source distribution has its tests.
+from_django() {
+    home=$home/venv from_python
+    "$home/venv/bin/pip" download --quiet --disable-pip-version-check --no-cache-dir --no-deps --no-binary django \
+        --dest "$home" "django==$(driver_version Django)"
+    tar -xzf "$home"/django-*.tar.gz -C "$home" --strip-components=1 --wildcards --no-wildcards-match-slash '*/tests'
+}
+
 # psycopg's source distribution has no tests, so they come from its repository. The drivers themselves come from wheels.
 from_drivers() {
     home=$home/venv from_python

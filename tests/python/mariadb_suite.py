@@ -85,6 +85,9 @@ VARIABLES = """SELECT variable_name, global_value FROM information_schema.system
 class Server:
     """A running server, which is put back to its first state before each test."""
 
+    list_variables = VARIABLES
+    list_prepared = "XA RECOVER FORMAT = 'SQL'"
+
     def __init__(self, port: int, packages: Path, scratch: Path) -> None:
         self.port, self.packages, self.scratch = port, packages, scratch
         deadline = time.monotonic() + 120
@@ -98,7 +101,7 @@ class Server:
         self.session.autocommit(value=True)
         for statement in PREPARE:
             self.query(statement)
-        self.variables = dict(self.query(VARIABLES))
+        self.variables = dict(self.query(self.list_variables))
 
     def query(self, sql: str, *values: object) -> tuple:
         with self.session.cursor() as cursor:
@@ -111,10 +114,10 @@ class Server:
         for (session,) in self.query(others, self.session.thread_id()):
             with contextlib.suppress(pymysql.OperationalError):
                 self.query("KILL %s", session)
-        for name, value in self.query(VARIABLES):
+        for name, value in self.query(self.list_variables):
             if (first := self.variables.get(name, value)) != value:
                 self.query(f"SET GLOBAL {name} = %s", int(first) if first.isdigit() else first)
-        for *_, xid in self.query("XA RECOVER FORMAT = 'SQL'"):
+        for *_, xid in self.query(self.list_prepared):
             with contextlib.suppress(pymysql.OperationalError):
                 self.query(f"XA ROLLBACK {xid}")
         self.query("SET foreign_key_checks = 0")
@@ -123,23 +126,28 @@ class Server:
                 self.query(f"DROP DATABASE `{name.replace('`', '``')}`")
         self.query("CREATE DATABASE test")
 
+    def locate(self, name: str) -> tuple[Path, list]:
+        """A test's file, and the program that runs it with the options that only that program has."""
+        suite = next(self.packages.glob(SUITE))
+        program = [self.packages / "usr/bin/mariadb-test", "--no-defaults", "--skip-ssl"]
+        return suite / f"suite/innodb/t/{name}.test", [*program, f"--suite-dir={suite}/suite/innodb/"]
+
     def run(self, name: str) -> tuple[str, str]:
         """The outcome, and what the test program said."""
         self.reset()
-        suite = next(self.packages.glob(SUITE))
-        combinations, wanted = options(suite / f"suite/innodb/t/{name}.test")
+        test, program = self.locate(name)
+        suite, folder = test.parents[3], f"suite/{test.parents[1].name}"
+        combinations, wanted = options(test)
         for variable, value in wanted:
             # Many only enable a plugin that is on anyway.
             with contextlib.suppress(pymysql.Error):
                 self.query(f"SET GLOBAL {variable} = %s", int(value) if value.isdigit() else value)
         command = [
-            self.packages / "usr/bin/mariadb-test",
-            *["--no-defaults", "--silent", "--user=root", "--database=test"],
-            *["--protocol=tcp", "--skip-ssl", "--host=127.0.0.1"],
+            *program,
+            *["--silent", "--user=root", "--database=test", "--protocol=tcp", "--host=127.0.0.1"],
             *[f"--port={self.port}", f"--logdir={self.scratch}", f"--basedir={suite}/"],
-            f"--suite-dir={suite}/suite/innodb/",
-            f"--test-file=suite/innodb/t/{name}.test",
-            f"--result-file=suite/innodb/r/{name}.result",
+            f"--test-file={folder}/t/{test.name}",
+            f"--result-file={folder}/r/{test.stem}.result",
         ]
         environment = {
             **os.environ,
@@ -224,6 +232,21 @@ def compare(tests: list[Path], ours: Server, stock: Server) -> dict[str, str]:
     return outcomes
 
 
+def report_and_exit(outcomes: dict[str, str], file: Path) -> None:
+    counts = Counter(outcomes.values())
+    with file.open("w") as report:
+        for outcome, count in counts.most_common():
+            print(f"{count:4} {outcome}")
+            names = " ".join(test for test in outcomes if outcomes[test] == outcome)
+            print(
+                f"{outcome} ({count})",
+                textwrap.fill(names, 120, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False),
+                sep="\n",
+                file=report,
+            )
+    sys.exit(1 if counts[FAILED] or not counts[PASSED] else 0)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sixfold", type=Path, required=True, help="the sixfold binary")
@@ -268,18 +291,7 @@ def main() -> None:
                 print(log[max(crash - 2000, 0) : crash + 6000] if crash >= 0 else log[-4000:])
                 raise
 
-    counts = Counter(outcomes.values())
-    with given.report.open("w") as report:
-        for outcome, count in counts.most_common():
-            print(f"{count:4} {outcome}")
-            names = " ".join(test for test in outcomes if outcomes[test] == outcome)
-            print(
-                f"{outcome} ({count})",
-                textwrap.fill(names, 120, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False),
-                sep="\n",
-                file=report,
-            )
-    sys.exit(1 if counts[FAILED] or not counts[PASSED] else 0)
+    report_and_exit(outcomes, given.report)
 
 
 if __name__ == "__main__":

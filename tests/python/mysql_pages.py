@@ -33,6 +33,11 @@ def text_of(test: Path, root: Path) -> str:
     return text + "".join(file.read_text(errors="replace") for file in others if file.is_file())
 
 
+def disabled_tests(root: Path) -> set[str]:
+    lists = [root / "collections/disabled.def", *root.glob("suite/*/t/disabled.def")]
+    return {name for file in lists for name in re.findall(r"^([\w.-]+)\s*:", file.read_text(), re.MULTILINE)}
+
+
 def run(root: Path, tests: list[str], options: list[str]) -> dict[str, str]:
     """The outcome of each test."""
     with tempfile.TemporaryDirectory() as scratch:
@@ -60,9 +65,7 @@ def main() -> None:
     given = parser.parse_args()
     root, report = (given.packages / "usr/lib/mysql-test").resolve(), given.report.resolve()
 
-    chosen, counts = [], Counter[str]()
-    lists = [*root.glob("collections/disabled*.def"), *(root.glob("suite/*/t/disabled.def"))]
-    disabled = {name for file in lists for name in re.findall(r"^([\w.-]+)\s*:", file.read_text(), re.MULTILINE)}
+    chosen, counts, disabled = [], Counter[str](), disabled_tests(root)
     for test in sorted(test for suite in SUITES for test in root.glob(f"suite/{suite}/t/*.test")):
         name, text = f"{test.parents[1].name}.{test.stem}", text_of(test, root)
         reason = next((why for why, pattern in REFUSED.items() if re.search(pattern, text, re.IGNORECASE)), None)
@@ -80,7 +83,11 @@ def main() -> None:
     failed = [name for name, outcome in outcomes.items() if outcome == "fail"]
     on_stock = run(root, failed, [jobs]) if failed else {}
     blamed = [name for name in failed if on_stock.get(name) != "fail"]
-    counts.update(outcome if outcome != "fail" else "fail on stock too" for name, outcome in outcomes.items() if name not in blamed)
+    counts.update(
+        outcome if outcome != "fail" else "fail on stock too"
+        for name, outcome in outcomes.items()
+        if name not in blamed
+    )
 
     lines = report.read_text().splitlines()
     totals = [[int(word) for word in line.split()[1:]] for line in lines if line.startswith("total ")]
