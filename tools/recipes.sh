@@ -94,17 +94,6 @@ from_conda() {
     chmod -R a+rX "$home"
 }
 
-# Debian's npm does not run from another directory.
-from_node() {
-    if [ "$EUID" != 0 ] || command -v micromamba >/dev/null; then
-        from_conda
-    else
-        install_on_system npm
-        mkdir -p "$home/bin"
-        ln -s /usr/bin/npm "$home/$file"
-    fi
-}
-
 from_kubernetes() {
     require_micromamba
     read_lists

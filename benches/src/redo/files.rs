@@ -33,7 +33,8 @@ pub fn relation_pages(data: &Path) -> Result<Pages> {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let Some((relation, fork, file)) = parse_name(&name) else { continue };
             let rel = Rel { tablespace, database, relation };
-            for (block, page) in (file * FILE_BLOCKS..).zip(fs::read(&path)?.chunks_exact(PAGE)) {
+            for (block, page) in (file * FILE_BLOCKS..).zip(fs::read(&path)?.as_chunks::<PAGE>().0)
+            {
                 pages.push((Key::Block(rel, fork, block), page.to_vec()));
             }
         }
@@ -64,7 +65,7 @@ pub fn slru_pages(data: &Path) -> Result<Pages> {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let Ok(file) = u32::from_str_radix(&name, 16) else { continue };
             let bytes = fs::read(&path)?;
-            let numbered = (file * SLRU_FILE_PAGES..).zip(bytes.chunks_exact(PAGE));
+            let numbered = (file * SLRU_FILE_PAGES..).zip(bytes.as_chunks::<PAGE>().0);
             pages.extend(numbered.map(|(number, page)| (Key::Slru(area, number), page.to_vec())));
         }
     }

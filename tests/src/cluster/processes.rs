@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-/// The binary under test, beside our own executable or, for a test, one directory above.
+/// The binary under test, beside our own executable or, for a test, above its `build/PACKAGE/HASH/out`.
 #[must_use]
 pub fn sixfold_binary() -> PathBuf {
     let own = std::env::current_exe().expect("a process knows its own path");
     let dir = own.parent().expect("an executable lies in a directory");
-    let above = dir.parent().filter(|_| dir.ends_with("deps"));
+    let above = dir.ancestors().nth(4).filter(|_| dir.ends_with("out"));
     above.unwrap_or(dir).join("sixfold")
 }
 

@@ -40,7 +40,7 @@ impl BulkPace {
             return now;
         }
         let begins = |next: u64| next.clamp(now * 1000, now * 1000 + AHEAD_MAX);
-        let taken = self.next_turn.fetch_update(Relaxed, Relaxed, |next| Some(begins(next) + cost));
+        let taken = self.next_turn.try_update(Relaxed, Relaxed, |next| Some(begins(next) + cost));
         begins(taken.unwrap_or_default()) / 1000
     }
 }

@@ -199,7 +199,7 @@ impl Pool {
                 self.wake_daemon();
             }
             let take = |word| (word & PHASE == 0).then_some(word | taken);
-            Some((number, self.slot(number).word.fetch_update(SeqCst, SeqCst, take).ok()?))
+            Some((number, self.slot(number).word.try_update(SeqCst, SeqCst, take).ok()?))
         };
         let mut deadline = None;
         loop {

@@ -142,7 +142,7 @@ impl Request {
             *word = value;
         }
         let mut bytes = [0; Request::SIZE];
-        for (place, word) in bytes.chunks_exact_mut(4).zip(words) {
+        for (place, word) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(words) {
             place.copy_from_slice(&word.to_le_bytes());
         }
         bytes
@@ -152,8 +152,8 @@ impl Request {
     #[must_use]
     pub fn decode(bytes: &[u8; Request::SIZE]) -> Option<Request> {
         let mut words = [0u32; Request::SIZE / 4];
-        for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(4)) {
-            *word = u32::from_le_bytes(bytes.try_into().ok()?);
+        for (word, bytes) in words.iter_mut().zip(bytes.as_chunks::<4>().0) {
+            *word = u32::from_le_bytes(*bytes);
         }
         let [
             magic,

@@ -116,7 +116,7 @@ impl World {
             || file.read_exact_at(&mut bytes, at(block)).expect("read"),
         )
         .expect("fetched");
-        bytes.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().expect("8"))).collect()
+        bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect()
     }
 
     fn write(&self, block: u32, version: u64, claimant: Claimant<'_>) {

@@ -86,7 +86,7 @@ pub fn admit(fd: c_int, name: &SegmentName, end: u64) -> Result<(), i32> {
     }
     let allowance = allowance();
     let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= allowance);
-    let drawn = used().and_then(|used| used.fetch_update(Relaxed, Relaxed, add).ok());
+    let drawn = used().and_then(|used| used.try_update(Relaxed, Relaxed, add).ok());
     if drawn.is_some() || process::board()?.await_room() { Ok(()) } else { Err(libc::ENOSPC) }
 }
 
@@ -112,6 +112,6 @@ pub fn refuses(fd: c_int, name: &SegmentName, end: u64) -> bool {
 pub fn refill(name: &SegmentName, bytes: u64) {
     if let Some(used) = used().filter(|_| !MAP_FORKS.contains(&name.fork)) {
         let subtract = |used: u64| (used > 0).then(|| used.saturating_sub(bytes));
-        used.fetch_update(Relaxed, Relaxed, subtract).ok(); // it may be full
+        used.try_update(Relaxed, Relaxed, subtract).ok(); // it may be full
     }
 }

@@ -70,7 +70,7 @@ impl Outcome {
     }
 
     fn of_error(error: &[u8]) -> Outcome {
-        let [code, text] = [b'C', b'M'].map(|name| String::from_utf8_lossy(field(error, name)));
+        let [code, text] = b"CM".map(|name| String::from_utf8_lossy(field(error, name)));
         let said = format!("{code} {text}");
         match &*code {
             UNDEFINED_OBJECT => Outcome::Misidentified(said),

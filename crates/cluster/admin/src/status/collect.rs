@@ -49,7 +49,7 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         az: instance.heartbeat.az.map(|az| az.to_string()),
         pid: Some(instance.heartbeat.daemon_pid),
         address: instance.heartbeat.endpoint.clone(),
-        state: heard(Some(instance.seen_ms_ago).filter(|_| !has_stopped(instance))),
+        state: heard((!has_stopped(instance)).then_some(instance.seen_ms_ago)),
         ..ProcessLine::default()
     }));
     let asked = status.volumes.iter().find(|known| known.name == volume).map(|known| known.id);
@@ -185,7 +185,7 @@ pub(super) fn instance_line(info: &InstanceInfo) -> Instance {
         .to_owned(),
         endpoint: beat.endpoint.clone(),
         pid: beat.pid.filter(|_| alive),
-        daemon_pid: Some(beat.daemon_pid).filter(|_| alive),
+        daemon_pid: alive.then_some(beat.daemon_pid),
         data_dir: beat.data_dir.clone(),
         replay_lsn: beat.replay_lsn.map(|lsn| lsn.to_string()),
         lag_ms: beat.lag_ms,

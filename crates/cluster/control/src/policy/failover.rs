@@ -311,7 +311,7 @@ impl<'a> Scene<'a> {
     /// wished for, or the sealed writer, whose directory has the unlogged rows; else the best.
     fn successor(&self) -> Option<&Seen<'a>> {
         let preferred = match self.told() {
-            Some(told) => Some(told.to).filter(|_| told.ago < ORDER_PATIENCE),
+            Some(told) => (told.ago < ORDER_PATIENCE).then_some(told.to),
             None => {
                 let sealed = self.sealed_writer().map(|seen| seen.beat.name.as_str());
                 self.wish().map(|wish| wish.to.as_str()).or(sealed)

@@ -38,7 +38,7 @@ impl MetaStore for Limited {
 
     fn write(&self, compares: &[Compare], writes: &[Write]) -> Result<Option<u64>, MetaError> {
         assert!(writes.len() <= 128, "{} operations", writes.len());
-        if self.refuse_in.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) == Ok(1) {
+        if self.refuse_in.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)) == Ok(1) {
             return Err(MetaError::Refused(anyhow!("full")));
         }
         self.operations.fetch_add(writes.len(), SeqCst);

@@ -59,6 +59,6 @@ impl CacheStats {
     pub fn remove_resident(&self, bytes: u64) {
         let less = |resident: u64| Some(resident.saturating_sub(bytes));
         // The closure always gives a value, so this does not fail.
-        self.resident_bytes.fetch_update(Relaxed, Relaxed, less).ok();
+        self.resident_bytes.try_update(Relaxed, Relaxed, less).ok();
     }
 }

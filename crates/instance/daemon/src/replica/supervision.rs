@@ -137,7 +137,7 @@ fn attach_when_possible<E: ReplicaEngine>(
     loop {
         let is_free = heartbeat.called().is_some() || heartbeat.is_set_aside();
         let upstream = if engine.follows_volume() {
-            Some(Upstream::Volume).filter(|_| !is_free)
+            (!is_free).then_some(Upstream::Volume)
         } else {
             heartbeat
                 .writer()

@@ -200,7 +200,7 @@ impl Import<'_> {
             // The last block first: the fork's length is then put once.
             self.catalog.touch(&mut self.draft, rel, fork, first + blocks - 1);
         }
-        for (index, block) in (first..).zip(content.chunks_exact(BLOCK_SIZE)) {
+        for (index, block) in (first..).zip(content.as_chunks::<BLOCK_SIZE>().0) {
             if block.iter().all(|byte| *byte == 0) {
                 continue; // what was never put reads as zeros
             }
@@ -215,7 +215,7 @@ impl Import<'_> {
         for name in self.list(slru.directory())? {
             let Ok(segment) = u32::from_str_radix(&name, 16) else { continue };
             let content = self.read(&format!("{}/{name}", slru.directory()))?;
-            for (index, page) in (0u32..).zip(content.chunks_exact(BLOCK_SIZE)) {
+            for (index, page) in (0u32..).zip(content.as_chunks::<BLOCK_SIZE>().0) {
                 let key = Key::Slru(slru, segment * 32 + index).encode();
                 self.put(CATALOG, key, Bytes::copy_from_slice(page))?;
             }

@@ -51,11 +51,11 @@ pub fn count(file: &[u8]) -> u64 {
 
 fn entries(file: &[u8]) -> BTreeMap<u16, u64> {
     let entries = file.get(4..file.len().saturating_sub(4)).unwrap_or_default();
-    let entry = |entry: &[u8]| {
+    let entry = |entry: &[u8; ENTRY_BYTES]| {
         let origin = u16::from_le_bytes(*entry.first_chunk()?);
         Some((origin, u64::from_le_bytes(*entry.last_chunk()?)))
     };
-    entries.chunks_exact(ENTRY_BYTES).filter_map(entry).collect()
+    entries.as_chunks::<ENTRY_BYTES>().0.iter().filter_map(entry).collect()
 }
 
 #[cfg(test)]

@@ -42,8 +42,8 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
 /// The segments in use, according to the control file.
 fn handles(control: &[u8]) -> Vec<u32> {
     let count = word(control, 4).filter(|_| word(control, 0) == Some(CONTROL_MAGIC)).unwrap_or(0);
-    let items = control.get(ITEMS_AT..).unwrap_or_default().chunks_exact(ITEM_BYTES);
-    let used = items.take(count as usize).filter(|item| word(item, 4) != Some(0));
+    let items = control.get(ITEMS_AT..).unwrap_or_default().as_chunks::<ITEM_BYTES>().0.iter();
+    let used = items.take(count as usize).filter(|item| word(*item, 4) != Some(0));
     used.filter_map(|item| word(item, 0)).collect()
 }
 

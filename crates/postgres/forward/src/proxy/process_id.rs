@@ -51,7 +51,7 @@ impl EarlyLogins {
             Ok(mut link) => {
                 session.on_writer_login(&std::mem::take(&mut link.reports));
                 if !session.is_writer_crowded() {
-                    return Some(link).filter(|_| session.has_writer());
+                    return session.has_writer().then_some(link);
                 }
                 session.on_lost(Side::Writer);
                 if session.has_writer() {

@@ -195,7 +195,7 @@ fn authenticate(
 
 fn failure(error: &[u8]) -> Failure {
     let [sqlstate, text] =
-        [b'C', b'M'].map(|code| String::from_utf8_lossy(field(error, code)).into_owned());
+        b"CM".map(|code| String::from_utf8_lossy(field(error, code)).into_owned());
     match sqlstate.as_str() {
         // Starting, stopping, or unable to fork.
         "57P01" | "57P02" | "57P03" | "" => Failure::Unavailable(text),

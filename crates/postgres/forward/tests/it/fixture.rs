@@ -213,7 +213,7 @@ fn library() -> Result<PathBuf> {
         return Ok(built.into());
     }
     let own = std::env::current_exe()?;
-    let profile = own.ancestors().nth(2).context("not in target/PROFILE/deps")?;
+    let profile = own.ancestors().nth(5).context("not in target/PROFILE/build/PACKAGE/HASH/out")?;
     let release = profile.ends_with("release").then_some("--release");
     run(Command::new(env!("CARGO"))
         .args(["build", "--quiet", "-p", "sixfold-shim"])

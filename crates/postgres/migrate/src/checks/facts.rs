@@ -133,6 +133,7 @@ pub(crate) fn statement(query: &str) -> String {
 pub(crate) fn decode(answer: &str) -> Option<Vec<[String; 4]>> {
     let digits: Vec<u32> =
         answer.split_once(MARK)?.1.chars().map_while(|digit| digit.to_digit(16)).collect();
-    let json: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
+    let json: Vec<u8> =
+        digits.as_chunks::<2>().0.iter().map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
     serde_json::from_slice(&json).ok()
 }

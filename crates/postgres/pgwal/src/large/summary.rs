@@ -190,7 +190,8 @@ impl<E: From<WalError>> MainData<'_, E> {
         main.append(&mut self.take(kept * 4)?);
         self.skip((subxacts - kept) * 4)?;
         let relations = self.count(has(flag::HAS_RELFILENODES))?;
-        for mut rel in self.take(relations * REL_BYTES)?.chunks_exact(REL_BYTES) {
+        for rel in self.take(relations * REL_BYTES)?.as_chunks::<REL_BYTES>().0 {
+            let mut rel = &rel[..];
             let [tablespace, database, relation] = [(); 3].map(|()| rel.get_u32_le());
             dropped.push(Rel { tablespace, database, relation });
         }

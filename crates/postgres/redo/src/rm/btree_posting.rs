@@ -109,7 +109,7 @@ pub(super) fn update_postings(
         let postings = read(&item)?;
         let mut gone = gone.into_iter().map(usize::from).peekable();
         let mut kept = Vec::with_capacity(postings.tids.len());
-        for (index, tid) in postings.tids.chunks_exact(Tid::SIZE).enumerate() {
+        for (index, tid) in postings.tids.as_chunks::<{ Tid::SIZE }>().0.iter().enumerate() {
             if gone.next_if_eq(&index).is_none() {
                 kept.extend_from_slice(tid);
             }

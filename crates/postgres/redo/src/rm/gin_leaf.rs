@@ -83,7 +83,7 @@ fn encode(numbers: &[u64]) -> Res<Vec<u8>> {
 /// A segment with more positions in it.
 fn merged(segment: &[u8], tids: &[u8]) -> Res<Vec<u8>> {
     let mut numbers = decode(segment)?;
-    for tid in tids.chunks_exact(Tid::SIZE) {
+    for tid in tids.as_chunks::<{ Tid::SIZE }>().0 {
         numbers.push(number(Tid::at(tid, 0)?));
     }
     numbers.sort_unstable();
@@ -98,8 +98,12 @@ fn compress_old_leaf(page: &mut Page<'_>) -> Res<()> {
     let mut size = 0;
     if count > 0 {
         let tids = page.get(ITEMS, count * Tid::SIZE)?;
-        let numbers: Res<Vec<u64>> =
-            tids.chunks_exact(Tid::SIZE).map(|tid| Ok(number(Tid::at(tid, 0)?))).collect();
+        let numbers: Res<Vec<u64>> = tids
+            .as_chunks::<{ Tid::SIZE }>()
+            .0
+            .iter()
+            .map(|tid| Ok(number(Tid::at(tid, 0)?)))
+            .collect();
         let segment = encode(&numbers?)?;
         size = segment.len();
         page.put(ITEMS, &segment)?;

@@ -34,7 +34,7 @@ impl Board {
             cache | (u32::from(is_evicting) * EVICTING) | (units << SURPLUS_SHIFT)
         });
         let replace = |word| Some(word & !(cache | EVICTING | SURPLUS) | bits);
-        self.no_room.fetch_update(SeqCst, SeqCst, replace).ok(); // it always has a value
+        self.no_room.try_update(SeqCst, SeqCst, replace).ok(); // it always has a value
     }
 
     /// Waits while eviction is making room. Returns whether files may grow.

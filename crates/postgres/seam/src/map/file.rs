@@ -168,7 +168,9 @@ fn prepare(fd: i32) -> Result<[u8; 8], i32> {
 
 /// Stores words from this offset on, as many as fit.
 fn put(page: &mut [u8], at: usize, words: impl Iterator<Item = u32>) {
-    for (place, word) in page.get_mut(at..).unwrap_or_default().chunks_exact_mut(4).zip(words) {
+    for (place, word) in
+        page.get_mut(at..).unwrap_or_default().as_chunks_mut::<4>().0.iter_mut().zip(words)
+    {
         place.copy_from_slice(&word.to_ne_bytes());
     }
 }

@@ -80,7 +80,7 @@ impl Word<'_> {
     /// Applies a change, unless it declines. Returns the value before.
     pub(super) fn update(self, change: impl Fn(u32) -> Option<u32>) -> Option<u32> {
         let stored = |now| change(now ^ self.inverted).map(|new| new ^ self.inverted);
-        self.stored.fetch_update(SeqCst, SeqCst, stored).ok().map(|before| before ^ self.inverted)
+        self.stored.try_update(SeqCst, SeqCst, stored).ok().map(|before| before ^ self.inverted)
     }
 
     pub(super) fn set(self, mark: u32) {

@@ -71,7 +71,7 @@ fn root_name(body: &[u8]) -> Option<Vec<u8>> {
     loop {
         match reader.read_event().ok()? {
             Event::Start(root) | Event::Empty(root) => {
-                return Some(root.local_name().as_ref().to_vec());
+                return Some(root.local_name().as_ref().into());
             }
             Event::Eof => return None,
             _ => {}

@@ -348,6 +348,6 @@ impl Session<'_> {
         report.lag_ms = report.lag_ms.filter(|_| report.connected);
         let lag = self.source_durable.map(|source| source.0.saturating_sub(durable.0));
         report.lag_bytes = lag.filter(|_| self.is_seeded);
-        report.seeded_bytes = Some(self.intake.copied()).filter(|_| !self.is_seeded);
+        report.seeded_bytes = (!self.is_seeded).then(|| self.intake.copied());
     }
 }

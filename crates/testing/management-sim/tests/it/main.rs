@@ -5,7 +5,8 @@ use std::process::Command;
 /// What the simulator prints. It must pass.
 fn simulate(arguments: &str) -> String {
     let own = std::env::current_exe().expect("a process knows its own path");
-    let mut command = Command::new(own.with_file_name("../sixfold-management-sim"));
+    let profile = own.ancestors().nth(5).expect("it lies in target/PROFILE/build/PACKAGE/HASH/out");
+    let mut command = Command::new(profile.join("sixfold-management-sim"));
     let output = command.args(arguments.split(' ')).output().expect("the simulator starts");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{arguments}: {text}");

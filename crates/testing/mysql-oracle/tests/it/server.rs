@@ -51,7 +51,10 @@ impl Directory {
     }
 
     pub fn start(&self, options: &[&str], cut_after: Option<u64>) -> Result<Server> {
-        let library = std::env::current_exe()?.with_file_name("libsixfold_mysql_oracle.so");
+        let own = std::env::current_exe()?;
+        let profile =
+            own.ancestors().nth(5).context("not in target/PROFILE/build/PACKAGE/HASH/out")?;
+        let library = profile.join("libsixfold_mysql_oracle.so");
         ensure!(library.exists(), "{} is not built", library.display());
         let mut command = self.command();
         command.args(options).env("LD_PRELOAD", library);

@@ -84,7 +84,7 @@ pub(crate) struct Orphans {
 impl Orphans {
     pub(crate) fn of(catalog: &Catalog) -> Orphans {
         let files = file::DIGESTS.filter_map(|number| catalog.file(number));
-        let entries = files.flat_map(|file| file.chunks_exact(ENTRY_BYTES));
+        let entries = files.flat_map(|file| file.as_chunks::<ENTRY_BYTES>().0.iter());
         let digests = entries.filter_map(|entry| {
             let [tablespace, database, low, high] = words::<4>(entry)?;
             Some((key((tablespace, database)), u64::from(high) << 32 | u64::from(low)))
@@ -255,8 +255,8 @@ impl Orphans {
                 }
             }
         } else if (record.rmid, record.op()) == (rm::STANDBY, standby::LOCK) {
-            let locks = record.main.get(4..).unwrap_or_default().chunks_exact(12);
-            for [xid, database, id] in locks.filter_map(words::<3>) {
+            let locks = record.main.get(4..).unwrap_or_default().as_chunks::<12>().0.iter();
+            for [xid, database, id] in locks.filter_map(|lock| words::<3>(lock)) {
                 let (first, last) = ([UNKNOWN, database, id, 0], [UNKNOWN, database, id, u32::MAX]);
                 for rel in self.pending_between(first, last) {
                     self.add_pending(rel, xid);
@@ -374,7 +374,7 @@ fn words<const N: usize>(bytes: &[u8]) -> Option<[u32; N]> {
 /// The file numbers in a relation map: a magic number, a count, and pairs of an object id and a number.
 fn mapped_numbers(map: &[u8]) -> Option<BTreeSet<u32>> {
     let [_, count] = words::<2>(map)?;
-    let pairs = map.get(8..)?.get(..count as usize * 8)?.chunks_exact(8);
+    let pairs = map.get(8..)?.get(..count as usize * 8)?.as_chunks::<8>().0.iter();
     pairs.map(|pair| words::<2>(pair).map(|[_, number]| number)).collect()
 }
 
@@ -396,7 +396,12 @@ fn named_relations(state: &[u8]) -> Option<Vec<Rel>> {
     let mut start = 72 + padded(name.into()) + padded(subtransactions as usize * 4);
     let mut relations = Vec::new();
     for bytes in [at_commit, at_abort].map(|count| count as usize * 12) {
-        let list = state.get(start..start + bytes)?.chunks_exact(12).filter_map(words::<3>);
+        let list = state
+            .get(start..start + bytes)?
+            .as_chunks::<12>()
+            .0
+            .iter()
+            .filter_map(|entry| words::<3>(entry));
         relations
             .extend(list.map(|[tablespace, database, number]| at((tablespace, database), number)));
         start += padded(bytes);

@@ -88,7 +88,7 @@ fn listen(socket: &UnixStream, to: &Sender<(u8, Vec<u8>)>) -> io::Result<()> {
         let length = length.filter(|length| *length <= MESSAGE_BYTES_MAX);
         let mut body = vec![0; length.ok_or(io::ErrorKind::InvalidData)?];
         socket.read_exact(&mut body)?;
-        if kind != [b'd'] && to.send((kind[0], body)).is_err() {
+        if kind != *b"d" && to.send((kind[0], body)).is_err() {
             return Ok(());
         }
         socket.read_exact(&mut kind)?;

@@ -51,7 +51,7 @@ pub fn library(directory: &Path) -> PathBuf {
 fn build_library() -> PathBuf {
     static BUILT: std::sync::Once = std::sync::Once::new();
     let own = std::env::current_exe().expect("own path");
-    let profile = own.ancestors().nth(2).expect("target/<profile>/deps/<test>");
+    let profile = own.ancestors().nth(5).expect("it lies in target/PROFILE/build/PACKAGE/HASH/out");
     BUILT.call_once(|| {
         let mut cargo = Command::new(env!("CARGO"));
         cargo

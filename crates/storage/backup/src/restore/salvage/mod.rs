@@ -189,7 +189,7 @@ fn copy<C: Cluster>(
     for at in 0..count {
         let (group, read_point) = (remains.groups[at].id, remains.groups[at].complete.min(end));
         for keys in [PageKey::MIN..HOLD_KEYS.start, HOLD_KEYS.end..PageKey::MAX] {
-            let mut next = Some(keys.start).filter(|_| read_point > Lsn::ZERO);
+            let mut next = (read_point > Lsn::ZERO).then_some(keys.start);
             while let Some(from) = next {
                 report("copying groups", at as u64, count as u64)?;
                 let (pages, rest) = remains.pages(at, from..keys.end, read_point)?;
