@@ -96,7 +96,12 @@ impl Transport {
         proxy: Option<Proxy>,
         learned: Arc<Mutex<Learned>>,
     ) -> anyhow::Result<Transport> {
-        let mut tls = TlsConfig::builder();
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange, but builds without CMake"
+        )]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
         if let Some(pem) = ca_bundle {
             let what = "cannot read the certificates in AWS_CA_BUNDLE";
             let mut roots = Vec::new();
