@@ -83,10 +83,10 @@ fn attempt(session: &mut Session, random: &mut Random, template: &str) -> Result
 }
 
 pub fn alter_ledger(session: &mut Session, random: &mut Random) -> Result<()> {
-    // A stock server crashes when it rebuilds a table with a multi-valued index beside writes. So only `a` gets such an
-    // index, and only `b` is changed online.
+    // A stock server crashes when it rebuilds a table with an index on a virtual column beside writes. So only `a` gets
+    // such columns, and only `b` is changed online.
     let (alteration, is_online) = (random.pick(ALTERATIONS), random.below(2) == 0);
-    let sql = if is_online && !alteration.contains("ARRAY") {
+    let sql = if is_online && !alteration.contains("((") && !alteration.contains("VIRTUAL") {
         format!("ALTER TABLE d.b {alteration}")
     } else if alteration.contains("COLUMN") && random.below(3) > 0 {
         format!("ALTER TABLE d.a {alteration}, ALGORITHM = INSTANT")

@@ -25,6 +25,9 @@ const COLUMNS: [(&str, &str); 7] = [
     ("wide", "CONCAT(LPAD(id * 7 % 2500, 4, '0'), REPEAT('k', 700))"),
 ];
 
+/// These rows have the same `number` and are never changed, so a unique index on that column always fails to build.
+const TWINS: [u64; 2] = [5001, 6001];
+
 type Rows = BTreeMap<u64, u64>;
 
 pub struct Ledger {
@@ -40,16 +43,25 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(table: &'static str) -> Ledger {
-        Ledger { table, version: 0, rows: Rows::new(), in_doubt: None, is_prepared: false }
+        Ledger {
+            table,
+            version: 0,
+            rows: TWINS.map(|id| (id, 1)).into(),
+            in_doubt: None,
+            is_prepared: false,
+        }
     }
 
     pub fn create(&self, random: &mut Random) -> String {
         format!(
-            "CREATE TABLE d.{} (id INT PRIMARY KEY, v INT NOT NULL, number INT, fixed CHAR(12), words VARCHAR(400), \
+            "CREATE TABLE d.{0} (id INT PRIMARY KEY, v INT NOT NULL, number INT, fixed CHAR(12), words VARCHAR(400), \
              large LONGTEXT, place POINT NOT NULL SRID 0, document JSON, wide VARBINARY(760), KEY (number), KEY (wide)) \
-             ROW_FORMAT = {}",
+             ROW_FORMAT = {1}; INSERT INTO d.{0} SELECT id, v, {2} FROM (SELECT {3} AS id, 1 AS v UNION SELECT {4}, 1) twins",
             self.table,
-            random.pick(&["DYNAMIC", "COMPACT", "REDUNDANT"])
+            random.pick(&["DYNAMIC", "COMPACT", "REDUNDANT"]),
+            COLUMNS.map(|(_, value)| value).join(", "),
+            TWINS[0],
+            TWINS[1]
         )
     }
 
@@ -133,10 +145,11 @@ impl Ledger {
         let has_committed = self.in_doubt.take().is_some_and(|rows| rows == found);
         ensure!(
             has_committed || (!self.is_prepared && found == self.rows),
-            "{} has {} rows that are not the acknowledged {}",
+            "{} has {} rows that are not the acknowledged {}: {:?}",
             self.table,
             found.len(),
-            self.rows.len()
+            self.rows.len(),
+            session.query(&format!("SHOW CREATE TABLE d.{}", self.table))?.get("Create Table")
         );
         (self.rows, self.is_prepared) = (found, false);
         Ok(())
