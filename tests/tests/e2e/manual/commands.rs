@@ -10,7 +10,11 @@ use tests::cluster::sixfold_binary;
 const OTHER_PROGRAMS: &[&str] = &[
     "--all-databases",
     "--endpoint-url",
+    "--get-server-public-key",
+    "--gtid-mode",
     "--master-data",
+    "--mysql-native-password",
+    "--source-data",
     "--ssl-ca",
     "--ssl-verify-server-cert",
     "--system",
