@@ -1,6 +1,8 @@
 //! Defaults that a table's definition loses. `SHOW CREATE TABLE` and `information_schema` print `?` for a character beyond three bytes
 //! of UTF-8, and only six digits of a `FLOAT`, but `DEFAULT()` gives the real value.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use mysql::compare::{TableName, fields, quoted};
 use mywire::{identifier, quote};
@@ -100,6 +102,26 @@ pub(super) fn agree(
     Ok(theirs.is_empty() || theirs == doubtful(local, &condition)?)
 }
 
+/// By table, the clauses of `ALTER TABLE` that give the source's defaults. MySQL rounds those that a statement leaves out.
+fn clauses(source: &mut dyn Session, condition: &str) -> Result<BTreeMap<TableName, Vec<String>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for Doubtful { table, column, value } in doubtful(source, condition)? {
+        if let Some(value) = value {
+            all.entry(table).or_default().push(format!("ALTER {column} SET DEFAULT {value}"));
+        }
+    }
+    Ok(all)
+}
+
+/// What an `ALTER TABLE` of the copy must end with to keep this table's defaults.
+pub(super) fn kept(source: &mut dyn Session, table: &TableName) -> Result<String> {
+    if !source.dialect().loading.rounds_defaults_again {
+        return Ok(String::new());
+    }
+    let clauses = clauses(source, &in_this_table(table))?.into_values().flatten();
+    Ok(clauses.flat_map(|clause| [", ".to_owned(), clause]).collect())
+}
+
 /// Gives the copy of one table, or of all, the source's defaults.
 pub(super) fn restore(
     source: &mut dyn Session,
@@ -107,12 +129,11 @@ pub(super) fn restore(
     load: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let condition = only.map_or(IN_TABLE.to_owned(), in_this_table);
-    for Doubtful { table, column, value } in doubtful(source, &condition)? {
-        let Some(value) = value else { continue };
+    for (table, clauses) in clauses(source, &condition)? {
         let alter = format!(
-            "SET NAMES utf8mb4; /*M! SET STATEMENT system_versioning_alter_history = KEEP FOR */ \
-             ALTER TABLE {} ALTER {column} SET DEFAULT {value};",
-            quoted(&table)
+            "SET NAMES utf8mb4; /*M! SET STATEMENT system_versioning_alter_history = KEEP FOR */ ALTER TABLE {} {};",
+            quoted(&table),
+            clauses.join(", ")
         );
         load(alter.as_bytes())?;
     }

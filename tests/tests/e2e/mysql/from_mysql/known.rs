@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::super::harness::{connect, login, value};
+use super::super::harness::{Session, connect, login, value};
 use super::super::imports::Import;
+use super::super::tools::{client, mysql_program, output};
 use super::{ensure_equal, with_import};
 
 const BEFORE: &str = r#"CREATE DATABASE known COLLATE latin1_bin; USE known; SET NAMES utf8mb4, sql_mode = '', time_zone = '+09:00';
@@ -52,9 +53,17 @@ const LOGGED: &str = "USE known; UPDATE mysql.rds_heartbeat2 SET value = 1; INSE
     SET binlog_format = STATEMENT; UPDATE keyless SET n = CRC32(UUID()) DIV 2; SET binlog_format = ROW";
 /// The last statement stops replication.
 const UNLOGGED: &str = "USE known; SET sql_log_bin = 0, sql_mode = ''; UPDATE large SET n = 1 WHERE a = 'z' LIMIT 1;
-    UPDATE documents SET j = JSON_ARRAY(0, 5) WHERE JSON_TYPE(j) = 'ARRAY'; ALTER TABLE typed ADD CHECK (y <> 1999);
+    UPDATE documents SET j = '[]' WHERE JSON_TYPE(j) = 'ARRAY'; UPDATE documents SET j = '[0, 5]' WHERE JSON_TYPE(j) = 'ARRAY';
+    ALTER TABLE typed ADD CHECK (y <> 1999);
     CREATE PROCEDURE unseen() DO 0; INSERT INTO mysql.time_zone_name VALUES ('Later', 1); INSERT INTO enums VALUES (3, 'a');
     SET sql_log_bin = 1; UPDATE enums SET e = 'b' WHERE id = 3";
+
+/// An account's first login after a start needs TLS, which the stock client has.
+fn log_in_anew(port: u16, user: &str, password: &str) -> Result<Session> {
+    let mut stock = client(&mysql_program("8.4", "mysql")?.to_string_lossy(), port);
+    output(stock.args(["--user", user, "-e", "DO 0"]).env("MYSQL_PWD", password))?;
+    login(port, user, password)
+}
 
 fn check_known(import: &mut Import<'_>) -> Result<()> {
     let mut source = connect(import.source)?;
@@ -77,7 +86,7 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
     let port = import.cluster.writer_port();
     for password in ["first", "second"] {
         let sum = "SELECT SUM(known.twice(id)) FROM known.z";
-        ensure!(value(&mut login(port, "clerk", password)?, sum)? == "12");
+        ensure!(value(&mut log_in_anew(port, "clerk", password)?, sum)? == "12");
     }
     let mut root = connect(port)?;
     for (query, expected) in [
@@ -99,8 +108,8 @@ fn check_known(import: &mut Import<'_>) -> Result<()> {
         ensure!(found == expected, "{query}: {found}");
     }
     let retain = "CALL mysql.rds_set_configuration('binlog retention hours', 1); CALL mysql.rds_show_configuration";
-    ensure!(login(port, "admin", "secret")?.query(retain)?.get("value") == Some("1"));
-    let refused = login(port, "clerk", "second")?.query(retain);
+    ensure!(log_in_anew(port, "admin", "secret")?.query(retain)?.get("value") == Some("1"));
+    let refused = log_in_anew(port, "clerk", "second")?.query(retain);
     ensure!(refused.is_err_and(|error| error.code() == Some(1370)), "anyone sets the retention");
     ensure!(root.query("SHOW REPLICA STATUS")?.rows.is_empty(), "the source is not forgotten");
     Ok(())

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, ensure};
 use mysql::compare::{TableName, fields, quoted};
 
+use crate::import::defaults;
 use crate::import::tables::{self, Session, listed};
 
 /// Drops the copy's tables that the source does not have, and returns their names.
@@ -30,8 +31,9 @@ pub(super) fn raise_counters(source: &mut dyn Session, local: &mut dyn Session) 
     for (name, next) in counters(source)? {
         if ours.get(&name).is_some_and(|own| *own < next) {
             local.rows(&format!(
-                "SET sql_log_bin = 0; ALTER TABLE {} AUTO_INCREMENT = {next}",
-                quoted(&name)
+                "SET sql_log_bin = 0; ALTER TABLE {} AUTO_INCREMENT = {next}{}",
+                quoted(&name),
+                defaults::kept(source, &name)?
             ))?;
         }
     }

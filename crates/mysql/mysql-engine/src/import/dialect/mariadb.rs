@@ -80,6 +80,7 @@ pub const DIALECT: Dialect = Dialect {
     system_versioning_insert_history = 1;",
         creates_own_database: true,
         hides_wide_defaults: true,
+        rounds_defaults_again: false,
         definition_line: definitions::without_compression,
         unstage: rows::unstage_by_loop,
         before_tables: |_, _, _| Ok(()),

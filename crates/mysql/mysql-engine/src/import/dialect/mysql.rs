@@ -82,6 +82,7 @@ pub const DIALECT: Dialect = Dialect {
             foreign_key_checks = 0;",
         creates_own_database: false,
         hides_wide_defaults: false,
+        rounds_defaults_again: true,
         definition_line: |line| definitions::without_compression(&in_own_innodb_file(line)),
         unstage: rows::unstage_by_statements,
         before_tables: dictionary::define_reference_systems,

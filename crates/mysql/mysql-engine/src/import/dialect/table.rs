@@ -129,6 +129,8 @@ pub struct Loading {
     pub creates_own_database: bool,
     /// Whether a table's definition lacks the wide characters of its defaults.
     pub hides_wide_defaults: bool,
+    /// Whether every `ALTER TABLE` rounds the default of a `FLOAT`.
+    pub rounds_defaults_again: bool,
     /// Takes what Sixfold does not store out of a line of a table's definition.
     pub definition_line: fn(&[u8]) -> Vec<u8>,
     /// Moves rows with generated columns from the stage into their table.
