@@ -293,3 +293,27 @@ mod full {
         wait_until("doctor is content", || Ok(!doctor()?.contains("`monthly`")))
     }
 }
+
+/// The other tests reach their buckets without TLS, and whether the client has it depends on its libraries' features.
+#[test]
+fn an_https_endpoint_gets_a_tls_handshake() -> Result<()> {
+    const HANDSHAKE: u8 = 0x16;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let settings = S3Settings::parse(&format!(
+        "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=test\nAWS_EC2_METADATA_DISABLED=true\n\
+         AWS_ENDPOINT_URL=https://{}",
+        listener.local_addr()?
+    ));
+    let store = Store::open_with(
+        &URL.parse().map_err(anyhow::Error::msg)?,
+        &settings.map_err(anyhow::Error::msg)?,
+    )?;
+    let (sender, first) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let (stream, _) = listener.accept()?;
+        anyhow::Ok(sender.send(BufReader::new(stream).fill_buf()?.first().copied())?)
+    });
+    std::thread::spawn(move || store.put("object", CONTENT).is_ok());
+    ensure!(first.recv_timeout(PATIENCE)? == Some(HANDSHAKE));
+    Ok(())
+}
