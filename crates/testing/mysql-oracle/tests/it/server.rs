@@ -16,7 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// The oracle's exit code.
 const CUT: i32 = 66;
 const OPTIONS: &str = "--user=root --skip-networking --mysqlx=0 --performance-schema=0 --innodb-doublewrite=0 \
-    --innodb-use-native-aio=0 --innodb-flush-method=fsync --innodb-redo-log-capacity=64M --innodb-max-undo-log-size=10M \
+    --innodb-use-native-aio=0 --innodb-flush-method=fsync --innodb-redo-log-capacity=64M \
+    --innodb-ddl-buffer-size=256M --innodb-max-undo-log-size=10M \
     --innodb-purge-rseg-truncate-frequency=1 --innodb-buffer-pool-load-at-startup=0 --innodb-rollback-segments=4 \
     --innodb-lock-wait-timeout=2 --lock-wait-timeout=5 --auto-generate-certs=0 --max-binlog-size=16M \
     --caching-sha2-password-auto-generate-rsa-keys=0 --loose-sha256-password-auto-generate-rsa-keys=0 \
