@@ -43,6 +43,7 @@ help:
 	@echo "make soak HOURS=N    Run workloads for N hours, injecting a fault every 30 seconds"
 	@echo "make bench           Compare with a stock primary and two standbys on equal hosts, as root (ARGS=--help lists the rest; PROFILE=shipped)"
 	@echo "make bench-reboot    Reboot the writer's host of three under systemd, and time the pause of writes"
+	@echo "make plots           Redraw the plots in docs/pictures from the tables of docs/reference/benchmarks.md"
 	@echo "make sim SEEDS=N     Run the simulator with N seeds"
 	@echo "make sim-management  Run the control plane, agents, daemons and operations in a simulation (ARGS=--help)"
 	@echo "make plants          Inject bugs into the segment store, backup and management, and check that the simulators find them (ARGS=WORD)"
@@ -210,6 +211,10 @@ bench: install $(PRODUCT) $(addprefix install-,$(foreach word,$(ARGS),$(BENCH_NE
 bench-reboot: install $(PRODUCT) install-hosts
 	$(call run,reboots) $(ARGS)
 
+.PHONY: plots
+plots: install-venv
+	$(VENV)/python benches/plots.py
+
 instructions: install-ci
 	$(CARGO) xtask instructions
 
@@ -243,9 +248,12 @@ lint-monitoring: install-promtool install-venv
 	tools/run $(VENV)/python tests/python/monitoring.py promtool
 
 lint-python: install-venv
+	$(VENV)/ruff check --no-cache --config tests/python/ruff.toml benches/plots.py
+	$(VENV)/ruff format --no-cache --check --config tests/python/ruff.toml benches/plots.py
 	$(VENV)/ruff check --no-cache tests/python
 	$(VENV)/ruff format --no-cache --check tests/python
-	$(MYPY) tests/python/pin_api.py tests/python/network_policies.py tests/python/mysql_pages.py
+	$(MYPY) tests/python/pin_api.py tests/python/network_policies.py tests/python/mysql_pages.py benches/plots.py
+	$(VENV)/python benches/plots.py --check
 
 lint-drivers: install-venv
 	$(MYPY) tests/python/forwarding_suites.py
