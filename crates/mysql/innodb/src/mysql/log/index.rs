@@ -84,6 +84,7 @@ impl MovedField {
 }
 
 impl<'a> Index<'a> {
+    #[inline(always)] // As `record::read`.
     pub(super) fn read(input: &mut Input<'a>) -> Result<Index<'a>> {
         let [version, flags] = input.array()?;
         if version != DESCRIPTION_VERSION || flags & !(COMPACT | VERSIONED) != 0 {

@@ -15,30 +15,36 @@ const TWO_HALVES: u8 = 0xff;
 pub(super) struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
+    #[inline]
     pub fn bytes(&mut self, length: usize) -> Result<&'a [u8]> {
         self.0.split_off(..length).ok_or(CUT_SHORT)
     }
 
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (array, rest) = self.0.split_first_chunk().ok_or(CUT_SHORT)?;
         self.0 = rest;
         Ok(*array)
     }
 
+    #[inline]
     pub fn byte(&mut self) -> Result<u8> {
         self.array().map(|[byte]| byte)
     }
 
+    #[inline]
     pub fn short(&mut self) -> Result<usize> {
         self.array().map(u16::from_be_bytes).map(usize::from)
     }
 
     /// A byte string after its 16-bit length.
+    #[inline]
     pub fn counted(&mut self) -> Result<&'a [u8]> {
         let length = self.short()?;
         self.bytes(length)
     }
 
+    #[inline]
     pub fn number(&mut self) -> Result<u32> {
         let first = self.byte()?;
         let (following, start) = match first.leading_ones() {
@@ -52,17 +58,20 @@ impl<'a> Input<'a> {
         Ok(self.bytes(following)?.iter().fold(start, |value, byte| value << 8 | u32::from(*byte)))
     }
 
+    #[inline]
     pub fn size(&mut self) -> Result<usize> {
         self.number().map(|number| number as usize)
     }
 
     /// 64 bits, as a number for the high half and four bytes for the low one.
+    #[inline]
     pub fn wide(&mut self) -> Result<u64> {
         let high = self.number()?;
         Ok(u64::from(high) << 32 | u64::from(u32::from_be_bytes(self.array()?)))
     }
 
     /// 64 bits, as one number if the high half is zero.
+    #[inline]
     pub fn long(&mut self) -> Result<u64> {
         let Some(halves) = self.0.strip_prefix(&[TWO_HALVES]) else {
             return self.number().map(u64::from);
@@ -73,6 +82,7 @@ impl<'a> Input<'a> {
     }
 
     /// The bytes that `read` consumes.
+    #[inline]
     pub fn span(&mut self, read: impl FnOnce(&mut Self) -> Result<()>) -> Result<&'a [u8]> {
         let before = self.0;
         read(self).map(|()| &before[..before.len() - self.0.len()])

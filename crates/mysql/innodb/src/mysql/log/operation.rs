@@ -84,6 +84,7 @@ pub struct NewRow<'a> {
 }
 
 impl<'a> NewRow<'a> {
+    #[inline(always)] // As `record::read`.
     fn read(input: &mut Input<'a>) -> Result<NewRow<'a>> {
         let packed = input.size()?;
         let shape = match packed & 1 {
@@ -182,6 +183,7 @@ fn within_limit(length: usize) -> Result<usize> {
 
 impl<'a> Operation<'a> {
     /// Reads the payload of a record of this type.
+    #[inline(always)] // As `record::read`.
     pub(super) fn read(kind: u8, input: &mut Input<'a>) -> Result<Operation<'a>> {
         Ok(match kind {
             1 | 2 | 4 | 8 => Operation::read_number(kind.into(), input)?,
@@ -227,6 +229,7 @@ impl<'a> Operation<'a> {
         })
     }
 
+    #[inline(always)] // As `record::read`.
     fn read_number(width: usize, input: &mut Input<'a>) -> Result<Operation<'a>> {
         let at = input.short()?;
         let value = if width == 8 { input.wide()? } else { input.number()?.into() };

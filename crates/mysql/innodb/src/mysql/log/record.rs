@@ -73,6 +73,8 @@ impl<'a> Counter<'a> {
     }
 }
 
+// A record is large, and most callers use little of it. Inlined, it is not copied from one result into the next.
+#[inline(always)]
 fn read<'a>(input: &mut Input<'a>) -> Result<Record<'a>> {
     let kind = input.byte()? & !SINGLE;
     match kind {
@@ -115,8 +117,12 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>>;
 
+    #[inline(always)] // As `read`.
     fn next(&mut self) -> Option<Self::Item> {
-        (!self.0.0.is_empty()).then(|| read(&mut self.0).inspect_err(|_| self.0.0 = &[]))
+        if self.0.0.is_empty() {
+            return None;
+        }
+        Some(read(&mut self.0).inspect_err(|_| self.0.0 = &[]))
     }
 }
 
