@@ -2,6 +2,8 @@
 # Shared by `control-plane` and `node`. Each is the first process of its namespaces, in the cluster's state directory.
 [ $$ = 1 ] || { echo "$0 is started by \`cluster up\`" >&2; exit 2; }
 tools=$1
+# The machine may lack the libraries of the unpacked nft.
+with_nft=(env "LD_LIBRARY_PATH=$tools/debian/usr/lib/$(uname -m)-linux-gnu")
 
 # start LOG COMMAND...
 start() {
@@ -19,7 +21,7 @@ await() {
 
 # start_proxy LOG NODE. The zeros keep kube-proxy from changing the machine's connection tracking.
 start_proxy() {
-  start "$1" env LD_LIBRARY_PATH="$tools/debian/usr/lib/$(uname -m)-linux-gnu" \
+  start "$1" "${with_nft[@]}" \
     kube-proxy --kubeconfig kubeconfig --hostname-override "$2" --proxy-mode nftables --oom-score-adj 0 \
     --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 }
