@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result};
 use clap::Args;
 
 /// How long and how often, with which program, and where the table goes.
@@ -40,6 +41,16 @@ impl Files {
     #[must_use]
     pub fn sixfold(&self) -> Option<&Path> {
         self.sixfold.as_deref()
+    }
+
+    /// The absolute path of the binary that was asked for, or of the one beside this program.
+    ///
+    /// # Errors
+    /// When there is no such file.
+    pub fn binary(&self) -> Result<PathBuf> {
+        let beside = std::env::current_exe()?.with_file_name("sixfold");
+        let binary = self.sixfold().unwrap_or(&beside);
+        binary.canonicalize().with_context(|| format!("cannot find {}", binary.display()))
     }
 }
 

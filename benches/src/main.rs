@@ -182,7 +182,7 @@ enum Command {
     Global(global::Arguments),
     /// A backup's restore times, gaps, size, requests and memory, beside pgBackRest on the same object store.
     Backup(backup::Arguments),
-    /// The MySQL edition beside MariaDB with two semi-synchronous replicas, without its binary log, and while a replica moves.
+    /// The MySQL edition beside a stock server with two semi-synchronous replicas, without its binary log, and while a replica moves.
     Mysql(mysql::Arguments),
     /// Import of a running server beside pg_basebackup: time, memory and the cutover's pause.
     Import(import::Arguments),

@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::host::Host;
 use super::plan::Layout;
+use super::site::Site;
 use super::{Arguments, CHECKPOINT_SECONDS, pause};
 use crate::system::connect;
 
@@ -19,13 +20,17 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// What a process's CPU time is counted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// The primary, or the writer with its daemon.
     Database,
     /// Standbys, or replicas with their daemons.
     Replica,
     /// The storage nodes and the control plane.
     Storage,
+}
+
+impl Role {
+    pub const ALL: [Role; 3] = [Role::Database, Role::Replica, Role::Storage];
 }
 
 struct Process {
@@ -35,7 +40,7 @@ struct Process {
 }
 
 /// When dropped, its processes stop cleanly, the last one first.
-pub(super) struct Deployment {
+pub(crate) struct Deployment {
     /// Of the primary or the writer.
     pub port: u16,
     /// Of the standbys or replicas.
@@ -43,6 +48,8 @@ pub(super) struct Deployment {
     pub hosts: Vec<Host>,
     /// The address of Sixfold's control plane.
     pub control: Option<String>,
+    /// The default is a fast shutdown for PostgreSQL, and a clean stop for Sixfold.
+    pub stop_signal: Signal,
     processes: Vec<Process>,
     log_prefix: String,
 }
@@ -68,20 +75,17 @@ pub(super) fn settings(arguments: &Arguments) -> Vec<String> {
 
 impl Deployment {
     /// Hosts without processes.
-    pub fn new(
-        arguments: &Arguments,
-        layout: Layout,
-        hosts: &[&'static str],
-    ) -> Result<Deployment> {
+    pub fn new(site: &Site, layout: Layout, hosts: &[&'static str]) -> Result<Deployment> {
         eprintln!("starting {} ...", layout.name());
-        let hosts = hosts.iter().map(|name| Host::create(arguments, layout, name));
+        let hosts = hosts.iter().map(|name| Host::create(site, layout, name));
         Ok(Deployment {
             port: crate::sixfold::free_port_pair()?,
             replica_ports: Vec::new(),
             hosts: hosts.collect::<Result<_>>()?,
             control: None,
+            stop_signal: Signal::INT,
             processes: Vec::new(),
-            log_prefix: arguments.data_dir()?.join(layout.name()).display().to_string(),
+            log_prefix: site.dir.join(layout.name()).display().to_string(),
         })
     }
 
@@ -145,6 +149,12 @@ impl Deployment {
         }
     }
 
+    /// Waits until its processes have ended their background work, and writes their dirty pages.
+    pub fn wait_until_idle(&self) -> Result<()> {
+        crate::cpu::wait_until_idle(&Role::ALL.map(|role| self.pids(role)).concat())?;
+        self.hosts.iter().try_for_each(|host| crate::disk::sync(host.dir()))
+    }
+
     /// Waits until every standby or replica has replayed what has been written so far.
     pub fn wait_for_replay(&self) -> Result<()> {
         let written = "select pg_current_wal_flush_lsn()::text";
@@ -160,8 +170,8 @@ impl Deployment {
 impl Drop for Deployment {
     fn drop(&mut self) {
         while let Some(Process { mut child, log, .. }) = self.processes.pop() {
-            // This is a fast shutdown for PostgreSQL, and a clean stop for Sixfold. A host kills what is left of either.
-            kill_process(Pid::from_child(&child), Signal::INT).ok();
+            // A host kills what is left of a process.
+            kill_process(Pid::from_child(&child), self.stop_signal).ok();
             let begun = Instant::now();
             while matches!(child.try_wait(), Ok(None)) {
                 if begun.elapsed() > PATIENCE {

@@ -2,24 +2,23 @@
 //!
 //! The database host has the machine's first core. All other hosts and the clients share the rest.
 
+use std::fs;
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use super::Arguments;
 use super::cgroup::Cgroup;
 use super::disk::Disk;
 use super::plan::Layout;
+use super::site::Site;
 
 /// The name of the host with the primary or the writer.
-pub(super) const DATABASE_HOST: &str = "db";
-/// What a disk has for logs, besides three times the data. Images are sparse.
-const SPARE_DISK_BYTES: u64 = 8 << 30;
+pub(crate) const DATABASE_HOST: &str = "db";
 
 static DATABASE_CORE: OnceLock<usize> = OnceLock::new();
 
@@ -38,26 +37,39 @@ pub(super) fn database_core() -> Result<usize> {
 }
 
 /// Its processes are killed when it is dropped, before its disk is unmounted.
-pub(super) struct Host {
+pub(crate) struct Host {
     pub name: &'static str,
     pub memory_bytes: u64,
-    pub cgroup: Cgroup,
-    pub disk: Disk,
+    pub(super) cgroup: Cgroup,
+    pub(super) disk: Disk,
 }
 
 impl Host {
     /// Its memory has no limit yet.
-    pub fn create(arguments: &Arguments, layout: Layout, name: &'static str) -> Result<Host> {
-        let memory_bytes = arguments.memory << 20;
-        let dir = arguments.data_dir()?.join(format!("{}-{name}", layout.name()));
-        let disk =
-            Disk::mount(dir, 3 * arguments.data_over_memory * memory_bytes + SPARE_DISK_BYTES)?;
-        Ok(Host { name, memory_bytes, cgroup: Cgroup::create(name)?, disk })
+    pub fn create(site: &Site, layout: Layout, name: &'static str) -> Result<Host> {
+        let full_name = format!("{}-{name}", layout.name());
+        let disk = Disk::mount(site.dir.join(&full_name), site.disk_bytes)?;
+        let cgroup = Cgroup::create(&full_name)?;
+        Ok(Host { name, memory_bytes: site.memory_megabytes << 20, cgroup, disk })
     }
 
     /// Where its disk is mounted.
     pub fn dir(&self) -> &Path {
         &self.disk.dir
+    }
+
+    /// A stock server's data directory. If there is none, `create` makes one under another name, so that an interruption
+    /// leaves no half of one.
+    pub fn data_directory(&self, create: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+        let (dir, new) = (self.dir().join("data"), self.dir().join("new"));
+        if !dir.exists() {
+            if new.exists() {
+                fs::remove_dir_all(&new)?;
+            }
+            create(&new)?;
+            fs::rename(new, &dir)?;
+        }
+        Ok(dir)
     }
 
     /// Makes a command start on this host. Memory stays charged where it was first used, so a process cannot be moved later.

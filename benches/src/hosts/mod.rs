@@ -3,25 +3,26 @@
 //! Without such limits both systems find all data in the machine's page cache, which hides what a storage layer is for.
 //! Network delay and a volume's base latency are not modelled.
 //!
-//! Reading order: [`plan`] (what is measured), [`host`] with [`cgroup`], [`disk`] and [`throttle`] (the simulated hosts),
-//! [`deployment`] with [`stock`] and [`ours`] (the systems on them), [`data`] and [`workload`], [`measure`], and [`results`].
+//! Reading order: [`plan`] (what is measured), [`site`] and [`host`] with [`cgroup`], [`disk`] and [`throttle`] (the simulated
+//! hosts), [`deployment`] with [`stock`] and [`ours`] (the systems on them), [`data`] and [`workload`], [`counters`], [`measure`],
+//! and [`results`]. The MySQL edition's benchmark uses the same hosts.
 
 mod cgroup;
+pub(crate) mod counters;
 mod data;
-mod deployment;
+pub(crate) mod deployment;
 mod disk;
-mod host;
+pub(crate) mod host;
 mod measure;
-mod ours;
-mod plan;
+pub(crate) mod ours;
+pub(crate) mod plan;
 mod results;
+pub(crate) mod site;
 mod stock;
-mod throttle;
+pub(crate) mod throttle;
 mod workload;
 
-use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -29,6 +30,7 @@ use anyhow::{Context as _, Result, ensure};
 use self::deployment::Deployment;
 use self::plan::{Case, Layout, Run};
 use self::results::Results;
+use self::site::Site;
 use crate::arguments::Files;
 use crate::report::Report;
 
@@ -76,7 +78,7 @@ pub struct Arguments {
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<String>,
     /// Where the hosts' disks and the results are kept. It must not be in memory, and the user postgres must be able to reach it.
-    #[arg(long, default_value = "/var/tmp/sixfold-bench-hosts")]
+    #[arg(long, default_value = site::USUAL_DIR)]
     dir: PathBuf,
     /// Discard earlier results, and keep the data.
     #[arg(long)]
@@ -86,16 +88,10 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn binary(&self) -> Result<PathBuf> {
-        let beside = std::env::current_exe()?.with_file_name("sixfold");
-        let binary = self.files.sixfold().unwrap_or(&beside);
-        binary.canonicalize().with_context(|| format!("cannot find {}", binary.display()))
-    }
-
     /// Data of another size is loaded into a directory of its own.
-    fn data_dir(&self) -> Result<PathBuf> {
+    fn site(&self) -> Result<Site> {
         let name = format!("{}x{}MB", self.data_over_memory, self.memory);
-        Ok(std::path::absolute(self.dir.join(name))?)
+        Site::new(&self.dir, &name, self.memory, self.data_over_memory * self.memory)
     }
 }
 
@@ -105,24 +101,14 @@ impl Arguments {
 /// When the machine lacks something, a system fails, or the benchmark is interrupted.
 pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     ensure!(
-        ::system::privileges::is_root(),
-        "this benchmark needs root for its cgroups and loop devices; `sixfold-bench table` runs without"
-    );
-    ensure!(
         arguments.memory >= ours::SHARED_MEMORY_MIN || !arguments.layouts.contains(&Layout::Shared),
         "two storage nodes and an instance need a host with {} MB; raise --memory, or give --layouts stock,separate",
         ours::SHARED_MEMORY_MIN
     );
-    disk::enter_own_mount_namespace()?;
-    host::leave_database_core()?;
-    ::system::signals::install()?;
-    let dir = arguments.data_dir()?;
-    create_own_directory(&arguments.dir)?;
-    create_own_directory(&dir)?;
-    let lock = File::create(arguments.dir.join("lock"))?;
-    lock.try_lock().context("another benchmark is using this --dir")?;
+    let site = arguments.site()?;
+    let _lock = site.enter()?;
 
-    let mut results = Results::open(arguments, &dir)?;
+    let mut results = Results::open(arguments, &site.dir)?;
     // On limited disks Sixfold moves its cache into memory, and otherwise it fills the disk again. So it changes only once.
     let (limited, unlimited): (Vec<Case>, Vec<Case>) =
         arguments.cases.iter().partition(|case| case.limits().is_some());
@@ -137,19 +123,6 @@ pub fn run(arguments: &Arguments, report: &mut Report) -> Result<()> {
     let text = results.tables(arguments);
     eprintln!("\n{text}");
     report.write_text(&arguments.files.table("hosts"), &text)
-}
-
-/// Root writes there, so it refuses a directory that another user has prepared.
-fn create_own_directory(dir: &Path) -> Result<()> {
-    ::system::private::create_passage(dir)
-        .with_context(|| format!("cannot create {}", dir.display()))?;
-    let found = fs::symlink_metadata(dir)?;
-    ensure!(
-        found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0,
-        "{} is not a directory that only root can change; choose another --dir",
-        dir.display()
-    );
-    Ok(())
 }
 
 /// Starts one system, takes its missing measurements of this round, and stops it.
@@ -208,7 +181,7 @@ fn best_commit_delay(
 }
 
 /// Sleeps, and fails after Ctrl-C, so that the hosts are removed on the way out.
-fn pause(duration: Duration) -> Result<()> {
+pub(crate) fn pause(duration: Duration) -> Result<()> {
     let end = Instant::now() + duration;
     loop {
         ensure!(::system::signals::requests() == 0, "interrupted; run the same command to resume");

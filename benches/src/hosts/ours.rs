@@ -1,5 +1,6 @@
 //! Sixfold on its hosts, with two storage nodes on each of three. Like stock's servers, its processes use no TLS.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -8,6 +9,7 @@ use registry::{Client, InstanceRole};
 use super::deployment::{self, Deployment, Role};
 use super::host::{DATABASE_HOST, Host};
 use super::plan::Layout;
+use super::site::Site;
 use super::{Arguments, data};
 use crate::metrics::metrics;
 use crate::sixfold::free_port_pair;
@@ -19,14 +21,54 @@ const NODE_MEMORY_MIN: u64 = 256;
 /// Two nodes' budgets, and as much again for an instance.
 pub(super) const SHARED_MEMORY_MIN: u64 = 4 * NODE_MEMORY_MIN;
 
-/// Starts the control plane, the nodes and the instances, and loads the data if that has not been done.
+/// Starts Sixfold with PostgreSQL, and loads the data if that has not been done.
 pub(super) fn deploy(arguments: &Arguments, layout: Layout) -> Result<Deployment> {
+    deploy_engine(&arguments.site()?, arguments.files.binary()?, layout, arguments)
+}
+
+/// The steps that depend on the database server.
+pub(crate) trait Engine {
+    /// Adds its options to the `sixfold compute` that is to run on this host.
+    fn configure(&self, instance: &mut Command, host: &Host) -> Result<()>;
+    /// Waits until the server on this port answers queries.
+    fn wait_for(&self, deployment: &Deployment, port: u16) -> Result<()>;
+    /// Loads the data if that has not been done.
+    fn load(&self, port: u16) -> Result<()>;
+}
+
+impl Engine for Arguments {
+    fn configure(&self, instance: &mut Command, host: &Host) -> Result<()> {
+        let rules = host.dir().join("pg_hba.conf");
+        std::fs::write(&rules, "local all all trust\nhost all all 127.0.0.1/32 trust\n")?;
+        instance.arg("--hba").arg(rules);
+        for setting in deployment::settings(self).iter().chain(&self.set) {
+            instance.args(["--set", setting]);
+        }
+        Ok(())
+    }
+
+    fn wait_for(&self, deployment: &Deployment, port: u16) -> Result<()> {
+        deployment.wait_for(port, "select true")
+    }
+
+    fn load(&self, port: u16) -> Result<()> {
+        data::load(self, port)
+    }
+}
+
+/// Starts the control plane, the nodes and the instances, and loads the data if that has not been done.
+pub(crate) fn deploy_engine(
+    site: &Site,
+    binary: PathBuf,
+    layout: Layout,
+    engine: &dyn Engine,
+) -> Result<Deployment> {
     let is_shared = layout == Layout::Shared;
     // The last three have the zones' nodes.
     let hosts: &[&str] =
         if is_shared { &[DATABASE_HOST, "b", "c"] } else { &[DATABASE_HOST, "a", "b", "c"] };
-    let deployment = Deployment::new(arguments, layout, hosts)?;
-    let mut ours = Ours { arguments, control: free_address("127.0.0.1")?, deployment };
+    let deployment = Deployment::new(site, layout, hosts)?;
+    let mut ours = Ours { site, binary, engine, control: free_address("127.0.0.1")?, deployment };
     ours.start_control(is_shared)?;
     for (zone, host) in ZONES.into_iter().zip(&hosts[hosts.len() - ZONES.len()..]) {
         (1..=2).try_for_each(|number| ours.start_node(&format!("{zone}{number}"), zone, host))?;
@@ -37,7 +79,7 @@ pub(super) fn deploy(arguments: &Arguments, layout: Layout) -> Result<Deployment
 
     let port = ours.deployment.port;
     ours.start_instance(Role::Database, "a", DATABASE_HOST, port)?;
-    data::load(arguments, port)?;
+    engine.load(port)?;
     if is_shared {
         let port = free_port_pair()?;
         ours.deployment.replica_ports.push(port);
@@ -76,7 +118,9 @@ pub(super) fn cache_place(deployment: &Deployment) -> Result<Option<CachePlace>>
 }
 
 struct Ours<'a> {
-    arguments: &'a Arguments,
+    site: &'a Site,
+    binary: PathBuf,
+    engine: &'a dyn Engine,
     /// The control plane's address.
     control: String,
     deployment: Deployment,
@@ -85,7 +129,7 @@ struct Ours<'a> {
 impl Ours<'_> {
     /// A subcommand whose directory has this name, on this host's disk.
     fn command(&self, subcommand: &str, name: &str, host: &str) -> Result<Command> {
-        let mut command = Command::new(self.arguments.binary()?);
+        let mut command = Command::new(&self.binary);
         command.args([subcommand, "--dir"]).arg(self.deployment.host(host)?.dir().join(name));
         Ok(command)
     }
@@ -95,7 +139,7 @@ impl Ours<'_> {
         control.args(["--listen", &self.control]);
         if has_backup {
             // Like a bucket, it is on none of the hosts' disks.
-            let bucket = self.arguments.data_dir()?.join("backup");
+            let bucket = self.site.dir.join("backup");
             std::fs::create_dir_all(&bucket)?;
             control.args(["--backup", &format!("file://{}", bucket.display())]);
         }
@@ -103,7 +147,7 @@ impl Ours<'_> {
     }
 
     fn start_node(&mut self, name: &str, zone: &str, host: &str) -> Result<()> {
-        let memory = format!("{}MB", NODE_MEMORY_MIN.max(self.arguments.memory / 4));
+        let memory = format!("{}MB", NODE_MEMORY_MIN.max(self.site.memory_megabytes / 4));
         let mut node = self.command("node", name, host)?;
         node.args(["--name", name, "--az", zone, "--control", &self.control, "--memory", &memory]);
         node.args(["--listen", &free_address("127.0.0.1")?]);
@@ -112,17 +156,11 @@ impl Ours<'_> {
 
     fn start_instance(&mut self, role: Role, zone: &str, host: &str, port: u16) -> Result<()> {
         let name = if role == Role::Database { "writer" } else { "replica" };
-        let rules = self.deployment.host(host)?.dir().join("pg_hba.conf");
-        std::fs::write(&rules, "local all all trust\nhost all all 127.0.0.1/32 trust\n")?;
         let mut instance = self.command("compute", name, host)?;
         instance.args(["--name", name, "--role", name, "--az", zone, "--control", &self.control]);
-        instance.args(["--port", &port.to_string(), "--hba"]).arg(rules);
-        for setting in
-            deployment::settings(self.arguments).into_iter().chain(self.arguments.set.clone())
-        {
-            instance.args(["--set", &setting]);
-        }
+        instance.args(["--port", &port.to_string()]);
+        self.engine.configure(&mut instance, self.deployment.host(host)?)?;
         self.deployment.start(name, role, host, &mut instance)?;
-        self.deployment.wait_for(port, "select true")
+        self.engine.wait_for(&self.deployment, port)
     }
 }

@@ -9,12 +9,14 @@ use super::workload::Workload;
 
 /// The bandwidth of every limited disk.
 const BYTES_PER_SECOND: u64 = 60 << 20;
+/// The limited disk of the workloads that write.
+pub(crate) const SLOW_DISK: DiskLimits = DiskLimits { operations: 500, bytes: BYTES_PER_SECOND };
 
 /// A system, and how it is spread over hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Layout {
-    /// A stock primary and two standbys, on three hosts.
+pub(crate) enum Layout {
+    /// A stock primary and two standbys or replicas, on three hosts.
     Stock,
     /// Sixfold's writer on one host, and its storage nodes on three more.
     Separate,
@@ -31,7 +33,7 @@ impl Layout {
         }
     }
 
-    pub fn runs(self, case: Case) -> bool {
+    pub(super) fn runs(self, case: Case) -> bool {
         self != Layout::Shared || matches!(case, Case::Tpcb | Case::Mix)
     }
 }
@@ -83,12 +85,11 @@ impl Case {
     }
 
     pub fn limits(self) -> Option<DiskLimits> {
-        let operations = match self {
-            Case::Tpcb | Case::Mix => 500,
-            Case::Point => 1500,
-            Case::FastDisk => return None,
-        };
-        Some(DiskLimits { operations, bytes: BYTES_PER_SECOND })
+        match self {
+            Case::Tpcb | Case::Mix => Some(SLOW_DISK),
+            Case::Point => Some(DiskLimits { operations: 1500, ..SLOW_DISK }),
+            Case::FastDisk => None,
+        }
     }
 }
 

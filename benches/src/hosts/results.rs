@@ -9,27 +9,10 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::Arguments;
-use super::measure::Sample;
+use super::counters::{COSTS, Measure, Sample};
 use super::plan::{Case, Layout, Run};
 use crate::report::{median, number};
 use crate::table::row::{self, Figure, Row, Side, Target};
-
-/// A figure of a sample.
-type Measure = fn(&Sample) -> f64;
-
-/// The columns of the table of costs: title, digits behind the point, and figure.
-const COSTS: [(&str, usize, Measure); 10] = [
-    ("Database's CPU, µs", 0, |sample| sample.database_cpu_us),
-    ("Replicas' CPU, µs", 0, |sample| sample.replica_cpu_us),
-    ("Storage's CPU, µs", 0, |sample| sample.storage_cpu_us),
-    ("Database host's reads", 2, |sample| sample.database_host_reads),
-    ("Its writes", 2, |sample| sample.database_host_writes),
-    ("Other hosts' reads", 2, |sample| sample.other_hosts_reads),
-    ("Their writes", 2, |sample| sample.other_hosts_writes),
-    ("Database's core busy", 2, |sample| sample.database_core_busy),
-    ("Other cores busy", 2, |sample| sample.other_cores_busy),
-    ("Checkpoints", 0, |sample| sample.checkpoints as f64),
-];
 
 /// A line of the file.
 #[derive(Serialize, Deserialize)]
@@ -51,7 +34,7 @@ impl Conditions {
     fn new(arguments: &Arguments) -> Result<Conditions> {
         let Arguments { clients, seconds, warm_up, commit_delays, set, .. } = arguments;
         let both = format!("{clients} clients, {seconds} s after {warm_up} s");
-        let binary = arguments.binary()?;
+        let binary = arguments.files.binary()?;
         let built = |path: &Path| fs::metadata(path).map_or(0, |file| file.mtime());
         let built = built(&binary).max(built(&binary.with_file_name("libsixfold_shim.so")));
         Ok(Conditions {
@@ -168,18 +151,21 @@ impl Results {
     }
 
     fn costs(&self, cases: &[Case]) -> String {
-        let titles = COSTS.map(|(title, ..)| title).join(" | ");
+        let mut columns = COSTS.to_vec();
+        columns.push(("Checkpoints", 0, |sample| sample.checkpoints as f64));
+        let titles = columns.iter().map(|(title, ..)| *title).collect::<Vec<_>>().join(" | ");
         let mut text = format!(
             "| Work | System | commit_delay | {titles} |\n|{}\n",
-            "---|".repeat(COSTS.len() + 3)
+            "---|".repeat(columns.len() + 3)
         );
         for case in cases.iter().copied() {
             for layout in [Layout::Stock, Layout::Separate, Layout::Shared] {
                 let Some(Record { run, .. }) = self.rounds(layout, case).next() else { continue };
-                let cells = COSTS.map(|(_, digits, measure)| {
+                let cells = columns.iter().map(|(_, digits, measure)| {
                     let figures = self.rounds(layout, case).map(|record| measure(&record.sample));
-                    number(&median(figures).into(), digits)
+                    number(&median(figures).into(), *digits)
                 });
+                let cells: Vec<String> = cells.collect();
                 let (title, name, delay) = (case.title(), layout.name(), run.commit_delay);
                 text += &format!("| {title} | {name} | {delay} | {} |\n", cells.join(" | "));
             }

@@ -1,7 +1,6 @@
 //! A stock primary with two standbys, of which one must acknowledge each commit.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
@@ -24,9 +23,10 @@ const SETTINGS: [&str; 4] = [
 
 /// Starts the three servers, and loads the data if that has not been done.
 pub(super) fn deploy(arguments: &Arguments) -> Result<Deployment> {
-    let mut stock = Deployment::new(arguments, Layout::Stock, &HOSTS)?;
+    let mut stock = Deployment::new(&arguments.site()?, Layout::Stock, &HOSTS)?;
+    stock.hosts.iter().try_for_each(|host| give_to_postgres(host.dir()))?;
     let (port, [primary, standbys @ ..]) = (stock.port, HOSTS);
-    let dir = data_directory(stock.host(primary)?, |new| {
+    let dir = stock.host(primary)?.data_directory(|new| {
         let options = ["-A", "trust", "-U", "postgres", "--locale=C.UTF-8", "-D"];
         run(as_postgres("initdb").current_dir("/").args(options).arg(new)).map(drop)
     })?;
@@ -34,7 +34,7 @@ pub(super) fn deploy(arguments: &Arguments) -> Result<Deployment> {
     stock.wait_for(port, "select true")?;
     data::load(arguments, port)?;
     for name in standbys {
-        let dir = data_directory(stock.host(name)?, |new| copy_primary(port, name, new))?;
+        let dir = stock.host(name)?.data_directory(|new| copy_primary(port, name, new))?;
         let own_port = free_port_pair()?;
         stock.replica_ports.push(own_port);
         let mut standby = server(arguments, &dir, own_port);
@@ -48,20 +48,6 @@ pub(super) fn deploy(arguments: &Arguments) -> Result<Deployment> {
     )?;
     stock.hosts.iter().try_for_each(Host::limit_memory)?;
     Ok(stock)
-}
-
-/// The host's data directory. If it has none, `create` makes one under another name, so that an interruption leaves no half of one.
-fn data_directory(host: &Host, create: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
-    let (dir, new) = (host.dir().join("data"), host.dir().join("new"));
-    if !dir.exists() {
-        if new.exists() {
-            fs::remove_dir_all(&new)?;
-        }
-        give_to_postgres(host.dir())?;
-        create(&new)?;
-        fs::rename(new, &dir)?;
-    }
-    Ok(dir)
 }
 
 fn copy_primary(port: u16, slot: &str, into: &Path) -> Result<()> {

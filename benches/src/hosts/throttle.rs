@@ -24,7 +24,7 @@ const CLEAN_AFTER: Duration = Duration::from_secs(120);
 
 /// What a disk does in a second.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DiskLimits {
+pub(crate) struct DiskLimits {
     pub operations: u64,
     pub bytes: u64,
 }
@@ -54,7 +54,7 @@ impl Budget {
 }
 
 /// Runs `work` while the hosts' disks have these limits.
-pub(super) fn with_limits<T>(
+pub(crate) fn with_limits<T>(
     hosts: &[Host],
     limits: Option<DiskLimits>,
     work: impl FnOnce() -> Result<T>,

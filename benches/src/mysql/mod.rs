@@ -1,9 +1,10 @@
 //! `mysql`: the MySQL edition.
 //!
-//! Reading order: [`clients`], [`systems`], [`stock`], [`throughput`], then the parts [`compare`], [`replay`] and [`moves`].
+//! Reading order: [`clients`], [`systems`], [`stock`], [`throughput`], then the parts [`compare`], [`hosts`], [`replay`] and [`moves`].
 
 mod clients;
 mod compare;
+mod hosts;
 mod moves;
 mod replay;
 mod stock;
@@ -13,7 +14,7 @@ mod throughput;
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use clients::Sysbench;
 use systems::Ours;
@@ -23,11 +24,14 @@ use crate::sixfold::open_to_everyone;
 
 /// Each figure is the median of so many measurements.
 const ROUNDS: usize = 3;
+const WORKLOADS: [&str; 2] = ["oltp_write_only", "oltp_read_write"];
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     /// Sixfold beside stock servers, each with two replicas.
     Compare,
+    /// Sixfold beside stock servers on simulated equal hosts. It needs root and --engine-version, and runs alone.
+    Hosts,
     /// sysbench with and without the binary log, on clusters without replicas.
     Binlog,
     /// Replicas after statements that are slow to replay.
@@ -41,6 +45,7 @@ enum Part {
 #[command(after_help = "Examples:\n  \
     sixfold-bench mysql\n  \
     sixfold-bench mysql --engine-version 8.4 --parts compare\n  \
+    sixfold-bench mysql --engine-version 9.7 --parts hosts --rows 100000 --threads 16\n  \
     sixfold-bench mysql --parts moves --minutes 30")]
 pub struct Arguments {
     /// What to measure.
@@ -67,6 +72,8 @@ pub struct Arguments {
     /// Write transactions a second during `moves`; 0 is as many as possible.
     #[arg(long, default_value_t = 0)]
     rate: u32,
+    #[command(flatten)]
+    hosts: hosts::Arguments,
     #[command(flatten)]
     files: Files,
 }
@@ -100,12 +107,17 @@ fn binlog(arguments: &Arguments, dir: &Path) -> Result<Vec<String>> {
 /// # Errors
 /// When a system does not start or a client fails.
 pub fn run(arguments: &Arguments) -> Result<()> {
+    ensure!(
+        arguments.parts.len() == 1 || !arguments.parts.contains(&Part::Hosts),
+        "`hosts` takes a core away from the other parts; give it alone, as --parts hosts"
+    );
     let mut tables = Vec::new();
     for part in &arguments.parts {
         let dir = tempfile::Builder::new().prefix("sixfold-bench-").tempdir()?;
         open_to_everyone(dir.path())?;
         let lines = match part {
             Part::Compare => compare::run(arguments, dir.path())?,
+            Part::Hosts => hosts::run(arguments)?,
             Part::Binlog => binlog(arguments, dir.path())?,
             Part::Replay => replay::run(arguments, dir.path())?,
             Part::Moves => moves::run(arguments, dir.path())?,

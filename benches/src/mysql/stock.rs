@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result};
 
 use super::Arguments;
-use super::clients::{Ports, Running, login, output, until};
+use super::clients::{Ports, Running, Session, login, output, until};
 use super::systems::{SETTINGS, System};
 use crate::sixfold::free_port_pair;
 
@@ -28,40 +28,91 @@ const OF_MYSQL: &[&str] = &[
     "rpl_semi_sync_source_timeout=3600000",
 ];
 
-/// How one of the two servers is started.
-struct Server {
-    command: Command,
+/// One of the two servers.
+pub struct Server {
+    program: PathBuf,
+    /// The options that every start begins with.
+    first: Vec<String>,
+    /// The program that creates a database, and its options.
+    installer: (PathBuf, &'static [&'static str]),
+    settings: &'static [&'static str],
     /// Its words for a source and for a replica.
     words: (&'static str, &'static str),
     /// The statement that names a source, up to the options for its address.
     change_source: &'static str,
 }
 
-/// Creates a database in the directory that the option `data` names.
-fn create(series: Option<&str>, data: &str) -> Result<Server> {
-    let Some(series) = series else {
-        let installer =
-            ["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal"];
-        output(Command::new("mariadb-install-db").args(installer).arg(data))?;
-        let mut command = Command::new("/usr/sbin/mariadbd");
-        command.arg("--no-defaults").args(OF_MARIADB.iter().map(|setting| format!("--{setting}")));
-        let change_source = "CHANGE MASTER TO master_use_gtid = slave_pos,";
-        return Ok(Server { command, words: ("master", "SLAVE"), change_source });
-    };
-    let variable = format!("SIXFOLD_MYSQLD_{}", series.replace('.', "_"));
-    let program =
-        PathBuf::from(std::env::var_os(&variable).with_context(|| format!("set {variable}"))?);
-    let base = program.ancestors().nth(2).context("the server is in no installation")?;
-    let first = ["--no-defaults".to_owned(), format!("--basedir={}", base.display())];
-    let installer = ["--initialize-insecure", "--user=root", "--secure-file-priv=NULL", data];
-    output(Command::new(&program).args(&first).args(installer))?;
-    let mut command = Command::new(&program);
-    command.args(first).args(OF_MYSQL.iter().map(|setting| format!("--{setting}")));
-    Ok(Server {
-        command,
-        words: ("source", "REPLICA"),
-        change_source: "CHANGE REPLICATION SOURCE TO",
-    })
+impl Server {
+    /// This series of MySQL, or MariaDB.
+    pub fn find(series: Option<&str>) -> Result<Server> {
+        let Some(series) = series else {
+            return Ok(Server {
+                program: "/usr/sbin/mariadbd".into(),
+                first: vec!["--no-defaults".to_owned()],
+                installer: (
+                    "mariadb-install-db".into(),
+                    &["--skip-test-db", "--auth-root-authentication-method=normal"],
+                ),
+                settings: OF_MARIADB,
+                words: ("master", "SLAVE"),
+                change_source: "CHANGE MASTER TO master_use_gtid = slave_pos,",
+            });
+        };
+        let variable = format!("SIXFOLD_MYSQLD_{}", series.replace('.', "_"));
+        let program =
+            PathBuf::from(std::env::var_os(&variable).with_context(|| format!("set {variable}"))?);
+        let base = program.ancestors().nth(2).context("the server is in no installation")?;
+        Ok(Server {
+            first: vec!["--no-defaults".to_owned(), format!("--basedir={}", base.display())],
+            installer: (
+                program.clone(),
+                &["--initialize-insecure", "--user=root", "--secure-file-priv=NULL"],
+            ),
+            program,
+            settings: OF_MYSQL,
+            words: ("source", "REPLICA"),
+            change_source: "CHANGE REPLICATION SOURCE TO",
+        })
+    }
+
+    /// Creates a database.
+    pub fn create(&self, data: &Path) -> Result<()> {
+        let (program, options) = &self.installer;
+        let data = format!("--datadir={}", data.display());
+        output(Command::new(program).args(&self.first).args(*options).arg(data)).map(drop)
+    }
+
+    /// The command that runs the server.
+    pub fn command(&self, data: &Path, port: u16, id: u32) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(&self.first).arg(format!("--datadir={}", data.display()));
+        command.args(["--user=root", "--bind-address=127.0.0.1", "--socket=s"]);
+        command.args([format!("--port={port}"), format!("--server-id={id}")]);
+        command.args(["--log-bin=binlog", "--sync-binlog=1"]);
+        command.args(self.settings.iter().chain(&SETTINGS).map(|setting| format!("--{setting}")));
+        command
+    }
+
+    /// Makes a server's commits wait for one replica.
+    pub fn make_source(&self, port: u16) -> Result<()> {
+        let statement = format!("SET GLOBAL rpl_semi_sync_{}_enabled = 1", self.words.0);
+        Ok(login(port)?.query(&statement).map(drop)?)
+    }
+
+    /// Makes a server follow the source on this port. `options` are further ones for that statement, each after a comma.
+    pub fn follow(&self, session: &mut Session, port: u16, options: &str) -> Result<()> {
+        let Server { words: (source, replica), change_source, .. } = self;
+        session.query(&format!(
+            "{change_source} {source}_host = '127.0.0.1', {source}_port = {port}, {source}_user = 'root'{options}; START {replica}"
+        ))?;
+        Ok(())
+    }
+
+    /// Whether the source on this port has both of its semi-synchronous replicas.
+    pub fn has_replicas(&self, port: u16) -> Result<bool> {
+        let query = format!("SHOW STATUS LIKE 'Rpl_semi_sync_{}_clients'", self.words.0);
+        Ok(login(port)?.query(&query)?.get("Value") == Some("2"))
+    }
 }
 
 /// With a `sync_relay_log` of 1, a replica syncs every event before it acknowledges; 10000 is the default.
@@ -70,38 +121,24 @@ pub fn start(
     arguments: &Arguments,
     sync_relay_log: u32,
 ) -> Result<(System, Vec<Running>)> {
+    let server = Server::find(arguments.engine_version.as_deref())?;
     let (mut ports, mut servers) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let (data, port) =
-            (format!("--datadir={}/stock-{sync_relay_log}-{id}", dir.display()), free_port_pair()?);
-        let Server { mut command, words: (source, replica), change_source } =
-            create(arguments.engine_version.as_deref(), &data)?;
-        command.args(["--user=root", "--bind-address=127.0.0.1", "--socket=s", &data]);
-        command.args([format!("--port={port}"), format!("--server-id={id}")]);
-        command.args([
-            "--log-bin=binlog",
-            "--sync-binlog=1",
-            &format!("--sync-relay-log={sync_relay_log}"),
-        ]);
-        command.args(SETTINGS.map(|setting| format!("--{setting}")));
+        let (data, port) = (dir.join(format!("stock-{sync_relay_log}-{id}")), free_port_pair()?);
+        server.create(&data)?;
+        let mut command = server.command(&data, port, id);
+        command.arg(format!("--sync-relay-log={sync_relay_log}"));
         servers.push(Running(command.stderr(Stdio::null()).spawn()?));
         let mut session = until(|| login(port))?;
-        if let Some(writer) = ports.first() {
-            session.query(&format!(
-                "{change_source} {source}_host = '127.0.0.1', {source}_port = {writer}, {source}_user = 'root'; START {replica}"
-            ))?;
-            let mut writer = login(*writer)?;
-            until(|| {
-                let clients =
-                    writer.query(&format!("SHOW STATUS LIKE 'Rpl_semi_sync_{source}_clients'"))?;
-                let has_joined = clients.get("Value") == Some(&ports.len().to_string());
-                has_joined.then_some(()).context("a replica is not semi-synchronous")
-            })?;
-        } else {
-            session.query(&format!("SET GLOBAL rpl_semi_sync_{source}_enabled = 1"))?;
+        match ports.first() {
+            Some(source) => server.follow(&mut session, *source, "")?,
+            None => server.make_source(port)?,
         }
         ports.push(port);
     }
+    until(|| {
+        server.has_replicas(ports[0])?.then_some(()).context("a replica is not semi-synchronous")
+    })?;
     let mut writer: Vec<u32> = servers.iter().map(|server| server.0.id()).collect();
     let replicas = writer.split_off(1);
     let system = System { ports: Ports(ports[0], ports[1]), pids: [writer, replicas, Vec::new()] };

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -37,8 +37,7 @@ impl Ours {
         replicas: usize,
         options: &[&str],
     ) -> Result<Ours> {
-        let beside = std::env::current_exe()?.with_file_name("sixfold");
-        let binary = arguments.files.sixfold().map_or(beside, Path::to_path_buf);
+        let binary = arguments.files.binary()?;
         let port = free_port_pair()?;
         let mut up = Command::new(&binary);
         up.args(["dev", "up", "--engine=mysql", "--backup=off", &format!("--replicas={replicas}")])

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::clients::{Sysbench, catch_up, number_after, output};
 use super::systems::System;
-use super::{ROUNDS, median};
+use super::{ROUNDS, WORKLOADS, median};
 use crate::cpu;
 
 struct Sample {
@@ -31,7 +31,7 @@ fn measure(sysbench: Sysbench, system: &System, workload: &str, threads: u32) ->
 /// Rows of a table that has a column for each system.
 pub fn rows(sysbench: Sysbench, systems: &[System], threads: &[u32]) -> Result<Vec<String>> {
     let mut rows = Vec::new();
-    for workload in ["oltp_write_only", "oltp_read_write"] {
+    for workload in WORKLOADS {
         for threads in threads {
             eprintln!("{workload}, {threads} threads ...");
             let mut samples: Vec<_> = systems.iter().map(|_| Vec::new()).collect();
