@@ -10,6 +10,7 @@ use tests::cluster::sixfold_binary;
 const OTHER_PROGRAMS: &[&str] = &[
     "--all-databases",
     "--endpoint-url",
+    "--event-scheduler",
     "--get-server-public-key",
     "--gtid-mode",
     "--master-data",

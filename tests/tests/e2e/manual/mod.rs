@@ -1,10 +1,13 @@
 //! The manual's commands and flags exist, and so does whatever a Markdown file of the repository links to or names.
 //!
 //! [`page`] reads a file, [`commands`] checks command lines against `--help`, and [`links`] checks links and paths.
+//! [`transcripts`] runs the commands whose output a page shows, and [`limits`] generates the page of all limits.
 
 mod commands;
+mod limits;
 mod links;
 mod page;
+mod transcripts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +15,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail, ensure};
 use commands::Help;
 use page::Page;
+use transcripts::script::Script;
 
 /// Directories that builds and local clusters create.
 const GENERATED: [&str; 3] = ["target", "node_modules", "sixfold-dev"];
 /// Where command lines are checked. The changelog and the crates' READMEs are not instructions.
 const MANUAL: [&str; 3] = ["README.md", "ARCHITECTURE.md", "docs"];
+
+fn repository() -> Result<PathBuf> {
+    Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?)
+}
+
+/// Whether stale pages are to be rewritten.
+fn is_regenerating() -> bool {
+    std::env::var_os("SIXFOLD_REGENERATE").is_some()
+}
 
 fn markdown_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
@@ -54,7 +67,13 @@ fn faults(root: &Path) -> Result<Vec<String>> {
     let mut faults = Vec::new();
     for file in markdown_files(root)? {
         let name = file.strip_prefix(root)?;
-        let page = Page::parse(&fs::read_to_string(&file)?);
+        let source = fs::read_to_string(&file)?;
+        let page = Page::parse(&source);
+        let typed = Script::parse(&source).map(|script| script.command_lines());
+        let typed = typed.unwrap_or_else(|error| {
+            faults.push(format!("{}:{error}", name.display()));
+            Vec::new()
+        });
         let mut found = Vec::new();
         for (line, link) in &page.links {
             found.extend(links::check_link(&file, link)?.map(|fault| (line, fault)));
@@ -63,7 +82,7 @@ fn faults(root: &Path) -> Result<Vec<String>> {
             found.extend(links::check_path(root, code).map(|fault| (line, fault)));
         }
         if MANUAL.iter().any(|part| name.starts_with(part)) {
-            for (line, code) in page.inline_code.iter().chain(&page.block_lines) {
+            for (line, code) in page.inline_code.iter().chain(&page.block_lines).chain(&typed) {
                 found.extend(help.check(code)?.into_iter().map(|fault| (line, fault)));
             }
             // The pages on internals name the options of test programs and benchmarks.
@@ -85,7 +104,7 @@ fn faults(root: &Path) -> Result<Vec<String>> {
 
 #[test]
 fn commands_flags_links_and_paths_exist() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
+    let root = repository()?;
     ensure!(markdown_files(&root)?.contains(&root.join("docs/README.md")), "no manual was found");
     let faults = faults(&root)?;
     ensure!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
@@ -106,6 +125,11 @@ sixfold node --master-key-command 'get --field key' --name=a1   # not --this
 sixfold status --json | jq --raw-output .
 install target/release/sixfold target/release/shim.so /usr/local/bin/
 bench --systems sixfold --rows bulk
+```
+
+```console
+$ sixfold status
+sixfold prints this
 ```
 "#;
 
@@ -128,6 +152,13 @@ sudo sixfold cluster create orders \
 ```
 
 `host drian`, `--nothing 5`, `--port 1`, `cluster create --port`
+
+<!-- cluster: --nothing -->
+<!-- wait: sixfold nothing -->
+```console
+$ sixfold status \
+    --nothing
+```
 "#;
 
 #[test]
@@ -150,6 +181,9 @@ fn each_kind_of_fault_is_reported_with_its_line() -> Result<()> {
         "README.md:15: `sixfold cluster create` has no option `--nothing`",
         "README.md:19: `sixfold host` has no command `drian`",
         "README.md:19: no command has the option `--nothing`",
+        "README.md:21: `sixfold dev up` has no option `--nothing`",
+        "README.md:22: `sixfold` has no command `nothing`",
+        "README.md:24: `sixfold status` has no option `--nothing`",
     ];
     assert_eq!(faults(root.path())?, expected);
     Ok(())

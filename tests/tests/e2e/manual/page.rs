@@ -1,13 +1,15 @@
 //! The parts of a Markdown file that can be checked, each with its line number.
 
-use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
+
+use super::transcripts::script::LANGUAGE;
 
 #[derive(Default)]
 pub struct Page {
     /// The destinations of links and images.
     pub links: Vec<(usize, String)>,
     pub inline_code: Vec<(usize, String)>,
-    /// The lines of code blocks. One that ends in a backslash is joined with the next.
+    /// The lines of code blocks other than transcripts. One that ends in a backslash is joined with the next.
     pub block_lines: Vec<(usize, String)>,
     /// The headings' anchors, as GitHub makes them.
     pub anchors: Vec<String>,
@@ -19,13 +21,18 @@ impl Page {
         let starts: Vec<_> = source.match_indices('\n').map(|(offset, _)| offset + 1).collect();
         // The text since the latest heading or code block began, and the line of its first part.
         let (mut text, mut first_line) = (String::new(), 0);
+        let mut is_transcript = false;
         for (event, range) in Parser::new_ext(source, Options::ENABLE_TABLES).into_offset_iter() {
             let line = 1 + starts.partition_point(|&start| start <= range.start);
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
                     page.links.push((line, dest_url.to_string()));
                 }
-                Event::Start(Tag::Heading { .. } | Tag::CodeBlock(_)) => text.clear(),
+                Event::Start(Tag::Heading { .. }) => text.clear(),
+                Event::Start(Tag::CodeBlock(kind)) => {
+                    is_transcript = kind == CodeBlockKind::Fenced(LANGUAGE.into());
+                    text.clear();
+                }
                 Event::Text(part) => {
                     if text.is_empty() {
                         first_line = line;
@@ -37,7 +44,9 @@ impl Page {
                     page.inline_code.push((line, code.to_string()));
                 }
                 Event::End(TagEnd::Heading(_)) => page.add_heading(&text),
-                Event::End(TagEnd::CodeBlock) => page.add_block(first_line, &text),
+                Event::End(TagEnd::CodeBlock) if !is_transcript => {
+                    page.add_block(first_line, &text)
+                }
                 _ => {}
             }
         }
