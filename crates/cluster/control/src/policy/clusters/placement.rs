@@ -8,8 +8,8 @@ use registry::kubernetes;
 use registry::sizes::Size;
 use registry::start_failures::Avoided;
 use registry::{
-    ClusterRecord, EndpointTarget, HostMark, HostSpec, InstanceRecord, Listener, Problem,
-    ProblemCode, RESTORE_WRITER,
+    ClusterRecord, EndpointTarget, EngineVersion, HostMark, HostSpec, InstanceRecord, Listener,
+    Problem, ProblemCode, RESTORE_WRITER,
 };
 
 use super::Fleet;
@@ -74,7 +74,12 @@ impl Fleet<'_> {
         if engines().any(|engine| *engine == cluster.engine) {
             return Ok(());
         }
-        let installed: BTreeSet<String> = engines().map(ToString::to_string).collect();
+        // MariaDB's versions would otherwise pass for later ones of MySQL.
+        let name = |engine: &EngineVersion| match engine.profile() {
+            profile if profile.server == profile.title => engine.to_string(),
+            profile => format!("{engine} ({})", profile.server),
+        };
+        let installed: BTreeSet<String> = engines().map(name).collect();
         Err(invalid(format!(
             "no host has {}; install it and restart the agents, or choose one of: {}",
             cluster.engine,
