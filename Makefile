@@ -21,7 +21,7 @@ help:
 	@echo "make build           Build the binary and the preload libraries into target/release"
 	@echo "make shipped         Build them into target/shipped, with the management code optimised too"
 	@echo "make deb             Build the Debian package, with units, completions and manual pages"
-	@echo "make image           Build the container image for Kubernetes, without a registry"
+	@echo "make image           Build the container image for Kubernetes, without a registry (WITH_MYSQL=8.4 adds MySQL)"
 	@echo "make release         Build the packages, tarball, image and chart into $(DIST) (SIGNING_KEY=...); test-release checks them"
 	@echo "make console         Rebuild the web console's committed bundle from console/src"
 	@echo "make test            Run the unit tests, the simulators and each feature's journey (ARGS=FILTER, JOBS=N, DEBUG=1)"

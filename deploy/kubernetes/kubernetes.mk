@@ -9,13 +9,15 @@ IMAGE_PACKAGES := --locked $(addprefix -p sixfold-,sixfold shim mysql-shim opera
 image-files:
 	CARGO_PROFILE_SHIPPED_DEBUG=false $(CARGO) build --profile $(PROFILE) $(IMAGE_PACKAGES)
 
+# WITH_MYSQL=8.4, 9.7 or both installs those servers in /opt/sixfold, and adds them to the image.
 image: install-image-tools
+	$(if $(WITH_MYSQL),env -u SIXFOLD_MYSQLD_8_4 -u SIXFOLD_MYSQLD_9_7 tools/install --for-use $(addprefix mysql-,$(WITH_MYSQL)))
 	$(MAKE) --no-print-directory image-files PROFILE=shipped
-	deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix $(TARGET_DIR)/shipped/,$(IMAGE_FILES))
+	WITH_MYSQL='$(WITH_MYSQL)' deploy/kubernetes/build-image target/image/sixfold.tar $(IMAGE) $(addprefix $(TARGET_DIR)/shipped/,$(IMAGE_FILES))
 
 test-kubernetes: install install-mariadb install-kubernetes install-image-tools install-argocd install-prometheus release-0.3.0 last-release
-# The image has this server at the same path.
-	@env -u SIXFOLD_PG16_BIN tools/install --for-use pg16
+# The images have these servers at the same paths.
+	@env -u SIXFOLD_PG16_BIN -u SIXFOLD_MYSQLD_8_4 -u SIXFOLD_MYSQLD_9_7 tools/install --for-use pg16 mysql-8.4 mysql-9.7
 	$(BUILD_TESTS)
 	$(WITH_RELEASE) kubernetes::full::$(ARGS)
 

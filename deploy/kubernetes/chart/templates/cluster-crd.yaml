@@ -42,7 +42,7 @@ spec:
                   type: string
                   enum: [postgresql, postgres, mysql, mariadb]
                 version:
-                  description: The major version. By default the newest that the image has when the cluster is created. Raising it needs `upgrade`.
+                  description: The major version. By default the newest that the image has when the cluster is created. Raising it needs `upgrade`. MySQL 8.4 and 9.7 run only when they are named here and were added to the image, and cannot be upgraded.
                   x-kubernetes-preserve-unknown-fields: true
                 instances:
                   description: The writer and its replicas.
