@@ -6,7 +6,7 @@ use std::ffi::{CStr, c_int, c_ulong, c_void};
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::session::{Session, is_among, kind_name};
-use super::{errors, notes, peers, reader, refusals};
+use super::{errors, notes, peers, reader, rebuilds, refusals};
 use crate::drain;
 use crate::shim::{self, Shim};
 
@@ -18,8 +18,10 @@ const COMMAND_ENDS: c_int = 2;
 const STATEMENT_BEGINS: c_int = 1;
 const NESTED_STATEMENT_BEGINS: c_int = 2;
 const STATEMENT_ENDS: c_int = 4;
+const NESTED_STATEMENT_ENDS: c_int = 8;
 pub const OF_COMMANDS: c_int = COMMAND_BEGINS | COMMAND_ENDS;
-pub const OF_STATEMENTS: c_int = STATEMENT_BEGINS | NESTED_STATEMENT_BEGINS | STATEMENT_ENDS;
+pub const OF_STATEMENTS: c_int =
+    STATEMENT_BEGINS | NESTED_STATEMENT_BEGINS | STATEMENT_ENDS | NESTED_STATEMENT_ENDS;
 
 /// The kinds of statements that make nothing durable except through the binary log.
 const PLAIN: &str = "select insert insert_select update update_multi delete delete_multi replace replace_select begin commit";
@@ -107,8 +109,9 @@ fn on_command(shim: &Shim, session: Session, event: &Event) -> Refusal {
 }
 
 fn on_statement(shim: &Shim, session: Session, event: &Event, statement: Statement<'_>) -> Refusal {
-    if event.when == STATEMENT_ENDS {
-        if shim.setup.is_replica && event.status == 0 {
+    if matches!(event.when, STATEMENT_ENDS | NESTED_STATEMENT_ENDS) {
+        rebuilds::end_statement();
+        if event.when == STATEMENT_ENDS && shim.setup.is_replica && event.status == 0 {
             peers::end_statement(session, statement);
         }
         return None;
@@ -123,6 +126,7 @@ fn on_statement(shim: &Shim, session: Session, event: &Event, statement: Stateme
         shim.board.hooks_seen.iter().for_each(|seen| seen.store(true, Relaxed));
         return Some(refusal);
     }
+    rebuilds::begin_statement(statement);
     if !shim.setup.is_replica {
         notes::begin_statement(shim, session, statement);
     } else if drain::has_client() {

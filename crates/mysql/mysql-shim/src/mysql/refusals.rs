@@ -10,7 +10,7 @@ use mywire::sql::{Lexer, Syntax, Token, tokens};
 use super::events::{Refusal, Statement};
 use super::session::is_among;
 
-const NOT_SUPPORTED: u32 = 1235;
+pub(super) const NOT_SUPPORTED: u32 = 1235;
 /// The kinds of statement that can make a setting persist.
 const SETTING: &str = "set_option install_component";
 
@@ -45,7 +45,7 @@ const PERSIST: &CStr = c"SET PERSIST is not supported: a server's settings are t
     `sixfold cluster modify --set`";
 
 /// Each of `wanted` lists the keywords that may stand in its place, or is one symbol.
-fn has_in_a_row(text: &[u8], wanted: &[&str]) -> bool {
+pub(super) fn has_in_a_row(text: &[u8], wanted: &[&str]) -> bool {
     let is = |token: Token<'_>, wanted: &str| {
         token.is(wanted) || matches!(token, Token::Symbol(symbol) if [symbol] == wanted.as_bytes())
     };

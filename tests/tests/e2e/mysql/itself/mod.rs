@@ -8,6 +8,8 @@ mod crashes;
 mod differential;
 #[cfg(feature = "suites")]
 mod readers;
+#[cfg(feature = "suites")]
+mod rebuilds;
 
 use anyhow::{Result, ensure};
 use tests::Cluster;
