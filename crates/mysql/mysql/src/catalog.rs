@@ -55,6 +55,9 @@ pub struct Manifest {
     /// The value of the dialect's permanent option, if the database was made with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permanent: Option<String>,
+    /// A writer has run with the dialect's inherited switch on, and none has turned it off since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_inherited_switch: bool,
 }
 
 impl Manifest {
@@ -62,10 +65,16 @@ impl Manifest {
         self.series.as_deref().unwrap_or("10.11")
     }
 
-    /// The option with which a server must start on this database, also on a copy that has no parameters.
-    pub fn permanent_option(&self) -> Option<String> {
-        let name = dialect::of_version(self.series()).options.permanent?;
-        Some(format!("--{name}={}", self.permanent.as_ref()?))
+    /// The options with which a server must start on this database, also on a copy that has no parameters.
+    pub fn needed_options(&self) -> Vec<String> {
+        let known = &dialect::of_version(self.series()).options;
+        let permanent = known.permanent.zip(self.permanent.as_deref());
+        let inherited = known.inherited.zip(self.has_inherited_switch.then_some("ON"));
+        permanent
+            .into_iter()
+            .chain(inherited)
+            .map(|(name, value)| format!("--{name}={value}"))
+            .collect()
     }
 }
 

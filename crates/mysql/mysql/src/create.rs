@@ -198,6 +198,7 @@ pub fn import(
             is_new_copy: false,
             is_import: false,
             has_no_binlog: false,
+            has_inherited_switch: false,
             stamp: None,
             series: Some(series.to_owned()),
         };

@@ -66,11 +66,9 @@ pub fn copy(
             .with_catalog()?;
     let mut catalog = lock(&storage.catalog);
     catalog.left_out = layout::is_only_for_writer;
+    let options = catalog.manifest.as_ref().map(Manifest::needed_options).unwrap_or_default();
     // volatile: for the server that finishes this export
-    fs::write(
-        dir.join(OPTION),
-        catalog.manifest.as_ref().and_then(Manifest::permanent_option).unwrap_or_default(),
-    )?;
+    fs::write(dir.join(OPTION), options.join(" "))?;
     drop(catalog);
     let layout = layout::build(dir, &storage, (standing.watermark, LOG_BYTES), &patience())?;
     let (bytes, mut copied) = (lock(&storage.catalog).live_bytes(), 0);
@@ -104,16 +102,17 @@ fn give_away(path: &Path, user: u32, group: u32) -> std::io::Result<()> {
     lchown(path, Some(user), Some(group))
 }
 
-fn needed_option(dir: &Path) -> Option<String> {
-    fs::read_to_string(dir.join(OPTION)).ok().filter(|option| !option.is_empty())
+/// Separated by spaces.
+fn needed_options(dir: &Path) -> Option<String> {
+    fs::read_to_string(dir.join(OPTION)).ok().filter(|options| !options.is_empty())
 }
 
 /// What to tell the user about the position that [`recover`] has returned, and about the options that a server needs.
 #[doc(hidden)]
 #[must_use]
 pub fn advice(dir: &Path, programs: &Programs, position: &str) -> String {
-    let needed = needed_option(dir)
-        .map(|option| format!(", and a server needs {option}"))
+    let needed = needed_options(dir)
+        .map(|options| format!(", and a server needs {options}"))
         .unwrap_or_default();
     format!("It has no option file{needed}. {}", (programs.dialect().sql.export_advice)(position))
 }
@@ -146,7 +145,7 @@ pub fn recover(
     command
         .args(["--innodb-fast-shutdown=0", "--innodb-use-native-aio=0"])
         .args(dialect.options.export);
-    command.args(needed_option(dir));
+    command.args(needed_options(dir).unwrap_or_default().split_whitespace());
     command.args([
         "--innodb-buffer-pool-dump-at-shutdown=0",
         "--tmpdir=../tmp",

@@ -201,17 +201,21 @@ impl Settings {
         })
     }
 
-    /// Whether the event scheduler is on, in any spelling.
+    /// Whether the event scheduler is on.
     pub fn runs_events(&self) -> bool {
+        self.switch("event_scheduler").unwrap_or(self.options.runs_events)
+    }
+
+    /// Whether the user has turned this option on or off, in any spelling.
+    pub fn switch(&self, option: &str) -> Option<bool> {
         let mut given =
             self.given.iter().rev().map(|(name, value)| (name.trim_start_matches("loose_"), value));
-        let is_meant = |name: &str| name.len() > 1 && "event_scheduler".starts_with(name);
-        let found = given.find_map(|(name, value)| match name.split_once('_') {
+        let is_meant = |name: &str| name.len() > 1 && option.starts_with(name);
+        given.find_map(|(name, value)| match name.split_once('_') {
             Some(("skip" | "disable", rest)) if is_meant(rest) => Some(false),
             Some(("enable", rest)) if is_meant(rest) => Some(means_the_same(value, "1")),
             _ => is_meant(name).then(|| means_the_same(value, "1")),
-        });
-        found.unwrap_or(self.options.runs_events)
+        })
     }
 
     /// The options of a server. Later ones win.
@@ -306,7 +310,8 @@ pub(crate) fn locked(series: &str, is_replica: bool) -> Vec<&'static str> {
     let of_role =
         reader.locked.iter().map(|(name, _)| *name).chain(reader.also_locked.iter().copied());
     let of_role = of_role.chain([ROW_FORMAT]).filter(|_| is_replica);
-    dynamic.map(|(name, ..)| *name).chain(options.log_size).chain(of_role).collect()
+    let at_start = options.log_size.into_iter().chain(options.inherited);
+    dynamic.map(|(name, ..)| *name).chain(at_start).chain(of_role).collect()
 }
 
 #[cfg(test)]
@@ -356,6 +361,16 @@ mod tests {
             [("innodb_undo_log_truncate", "1"), ("gtid_mode", "ON"), ("innodb_doublewrite", "0")]
         {
             check_for("9.7", name, value).expect(name);
+        }
+    }
+
+    #[test]
+    fn gtids_bring_the_setting_that_they_need_in_every_spelling() {
+        for name in ["gtid_mode", "gtid-mode", "GTID_MODE"] {
+            let given = [(name.to_owned(), "ON".to_owned())];
+            let settings = Settings::new(dialect::of_version("8.4"), &given).expect(name);
+            let needed = "--enforce-gtid-consistency=ON".to_owned();
+            assert!(settings.arguments("8.4", false).contains(&needed), "{name}");
         }
     }
 

@@ -40,6 +40,7 @@ pub const DIALECT: Dialect = Dialect {
         writer: &[("log_slave_updates", "1")],
         creation: &[("character_set_server", "utf8mb4"), ("innodb_log_file_size", "8M")],
         permanent: None,
+        inherited: None,
         // MariaDB 11.8 then maps a log for transactions that span engines. Only InnoDB's are prepared, so that stays empty.
         without_binlog: &["--skip-log-bin", "--log-tc=../tmp/tc.log"],
         held: "--skip-slave-start",

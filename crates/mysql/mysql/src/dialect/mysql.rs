@@ -48,6 +48,7 @@ pub const DIALECT: Dialect = Dialect {
         writer: &[],
         creation: &[("character_set_server", "utf8mb4")],
         permanent: Some("lower_case_table_names"),
+        inherited: Some("partial_revokes"),
         without_binlog: &["--skip-log-bin"],
         held: "--skip-replica-start",
         without_clients: &[],

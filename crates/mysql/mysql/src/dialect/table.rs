@@ -88,6 +88,8 @@ pub struct Options {
     pub creation: &'static [Pair],
     /// An option that must keep the value with which the database was made.
     pub permanent: Option<&'static str>,
+    /// A switch without which the stored grants would allow more, so that a copy of the volume inherits it. `SET` refuses it.
+    pub inherited: Option<&'static str>,
     pub without_binlog: &'static [&'static str],
     /// For a server that must not replicate from others, and for one that takes no clients either.
     pub held: &'static str,

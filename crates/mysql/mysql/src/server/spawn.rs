@@ -91,7 +91,7 @@ pub fn spawn(
     let mut command = Command::new(&host.programs.server);
     let mut options = vec!["--tmpdir=../tmp".to_owned()];
     options.extend(certificate(host)?);
-    options.extend(manifest.permanent_option());
+    options.extend(manifest.needed_options());
     options.extend(host.settings.arguments(host.programs.series(), role.number().is_some()));
     super::option_file::pass_options(&mut command, &options)?;
     command

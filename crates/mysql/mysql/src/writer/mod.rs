@@ -140,6 +140,7 @@ fn lay_out(
     repair::switch_binlog(state.host, shipper)?;
     repair::finish_import(shipper)?;
     repair::forget_identity(state.host, shipper)?;
+    repair::record_inherited(state.host, shipper)?;
     shipper.commit(&stop)?;
     layout::clear(dir)?;
     let log = (shipper.translator.innodb_lsn, state.host.settings.log_bytes);

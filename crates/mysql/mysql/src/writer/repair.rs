@@ -97,6 +97,19 @@ pub fn finish_import(shipper: &mut Shipper) -> anyhow::Result<()> {
     })
 }
 
+/// Records the switch that stays with the database, if a parameter turns it on or off (rule `copies-keep-their-grants`).
+pub fn record_inherited(host: &Host<'_>, shipper: &mut Shipper) -> anyhow::Result<()> {
+    let switch = host.programs.dialect().options.inherited;
+    let Some(is_on) = switch.and_then(|name| host.settings.switch(name)) else { return Ok(()) };
+    shipper.append(|translator, catalog| {
+        let manifest = catalog.manifest.clone().context("the volume holds no database")?;
+        if manifest.has_inherited_switch == is_on {
+            return Ok(());
+        }
+        translator.complete(catalog, Manifest { has_inherited_switch: is_on, ..manifest })
+    })
+}
+
 /// Lets the server of a restored or cloned volume choose another identity, so that its GTIDs are not its source's.
 pub fn forget_identity(host: &Host<'_>, shipper: &mut Shipper) -> anyhow::Result<()> {
     shipper.append(|translator, catalog| {

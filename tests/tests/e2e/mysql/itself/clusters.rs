@@ -9,7 +9,9 @@ use tests::cluster::{free_port_pair, open_to_everyone};
 
 use super::{on_both_series, up};
 use crate::mysql::full::serve;
-use crate::mysql::harness::{Ledger, check, connect, eventually, login, options, ready, value};
+use crate::mysql::harness::{
+    Ledger, check, connect, crash, eventually, login, options, ready, refusal, value,
+};
 use crate::mysql::tools::{client, mysql_program, output};
 
 /// A stock server, which is killed when this is dropped.
@@ -74,6 +76,33 @@ fn check_copies(series: &str) -> Result<()> {
     ensure!(drill.contains("CHECK TABLE passed"), "{drill}");
     cluster.sixfold(&["volume", "rewind", "main", "--to-time", &time])?;
     eventually(|| check(&mut login(cluster.writer_port(), "root", "")?, &ledger.acknowledged(), 0))
+}
+
+/// With `partial_revokes`, an underscore in a grant is no wildcard. A copy has none of its source's parameters.
+fn check_grants_of_a_copy(series: &str) -> Result<()> {
+    let Some(cluster) = up(series, &[], &[])? else { return Ok(()) };
+    let reboot_with = |change: &str| {
+        cluster.run(&format!("cluster modify main {change}"))?;
+        crash(&cluster, "writer")
+    };
+    let said = refusal(&mut connect(cluster.writer_port())?, "SET GLOBAL partial_revokes = ON")?;
+    ensure!(said.contains("read only"), "{said}");
+    reboot_with("--set partial_revokes=ON")?;
+    connect(cluster.writer_port())?.query(
+        "CREATE DATABASE a_b; CREATE DATABASE axb; CREATE USER app; GRANT SELECT ON a_b.* TO app",
+    )?;
+    cluster.sixfold(&["volume", "clone", "main", "copy"])?;
+    let port = serve(&cluster, "copy")?;
+    let said = refusal(&mut eventually(|| login(port, "app", ""))?, "USE axb")?;
+    ensure!(said.contains("Access denied"), "{said}");
+
+    for (change, expected) in [("--unset partial_revokes", "1"), ("--set partial_revokes=OFF", "0")]
+    {
+        reboot_with(change)?;
+        let found = value(&mut connect(cluster.writer_port())?, "SELECT @@partial_revokes")?;
+        ensure!(found == expected, "it is {found} after {change}");
+    }
+    Ok(())
 }
 
 fn check_regions(series: &str) -> Result<()> {
@@ -203,6 +232,7 @@ fn check_insight(series: &str) -> Result<()> {
 }
 
 on_both_series!(clones_exports_and_restores_of_an_encrypted_volume_are_whole, check_copies);
+on_both_series!(a_copy_reads_its_grants_as_its_source_does, check_grants_of_a_copy);
 on_both_series!(a_secondary_region_reads_and_takes_over, check_regions);
 on_both_series!(the_agent_runs_a_cluster_with_its_master_user, check_master_user);
 on_both_series!(a_stock_replica_and_a_dump_work_across_a_failover, check_consumers);
