@@ -7,7 +7,7 @@ use tests::cluster::PATIENCE;
 use tests::{Cluster, rounds};
 
 use super::harness::{Session, connect, login, ready, up, value};
-use super::workload::{Templates, Workload, ensure_equal, read_all, seeds};
+use super::workload::{Templates, Workload, ensure_equal, read_all};
 
 const EPISODES: usize = 6;
 const SCHEMA: &str = "CREATE OR REPLACE DATABASE f; USE f; CREATE TABLE loaded (id INT PRIMARY KEY, code INT UNIQUE);
@@ -149,7 +149,8 @@ pub(super) fn check_seeds(
 ) -> Result<()> {
     let port = cluster.writer_port();
     let (mut failures, mut server, mut moves) = (Vec::new(), pair.compare()?, 0);
-    for seed in seeds(rounds(4, 1000)) {
+    let seeds = tests::moments::seeds(0..rounds(4, 1000))?;
+    for &seed in &seeds {
         let mut workload = Workload::new(seed, "f");
         workload.templates = templates.unwrap_or(workload.templates);
         workload.create(port)?;
@@ -165,7 +166,7 @@ pub(super) fn check_seeds(
             }
         }
     }
-    println!("the replica has moved {moves} times");
+    println!("the replica has moved {moves} times in {} seeds", seeds.len());
     ensure!(failures.is_empty(), "the replica differs with the seeds {failures:?}");
     Ok(())
 }

@@ -14,7 +14,7 @@ use tests::{Cluster, rounds};
 
 use super::harness::{connect, eventually, up, value};
 use super::tools::{Stock, server};
-use super::workload::{Workload, ensure_equal, read_all, seeds};
+use super::workload::{Workload, ensure_equal, read_all};
 
 /// A cutover compares tables that are not due for a moment, which in these small databases would be all of them.
 const NO_SPARE_TIME: (&str, &str) = ("SIXFOLD_TEST_NO_SPARE_TIME", "1");
@@ -379,7 +379,7 @@ pub(super) fn check(series: (&str, &str), count: u64) -> Result<()> {
         check_known(import)?;
         check_replayed_days(import)?;
         check_server_state(import)?;
-        Vec::from_iter(seeds(count))
+        tests::moments::seeds(0..count)?
             .chunks(SEEDS_PER_IMPORT)
             .try_for_each(|seeds| check_random(import, seeds))
     })

@@ -2,7 +2,6 @@
 //! Sixfold's own comparisons.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use anyhow::{Context as _, Result, bail};
 use tests::Moments;
@@ -93,13 +92,6 @@ const MARIADB: Templates = Templates {
     ddl: DDL,
 };
 
-/// The seeds of a test: so many from 1 on, or `SIXFOLD_TEST_SEEDS` from `SIXFOLD_TEST_SEED` on.
-pub fn seeds(count: u64) -> Range<u64> {
-    let given = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let first = given("SIXFOLD_TEST_SEED").unwrap_or(1);
-    first..first + given("SIXFOLD_TEST_SEEDS").unwrap_or(count)
-}
-
 /// Works in one database, and remembers what it has done.
 pub struct Workload {
     random: Moments,
@@ -112,7 +104,7 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(seed: u64, database: &str) -> Workload {
-        let script = format!("-- SIXFOLD_TEST_SEED={seed}\n");
+        let script = format!("-- SIXFOLD_TEST_SEEDS={seed}\n");
         Workload {
             random: Moments::from_seed(seed),
             database: database.to_owned(),

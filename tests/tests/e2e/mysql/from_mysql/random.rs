@@ -5,7 +5,6 @@ use tests::{Moments, rounds};
 
 use super::super::harness::{Session, login};
 use super::super::imports::Import;
-use super::super::workload::seeds;
 use super::{ensure_equal, with_import};
 
 const SEEDS_PER_IMPORT: usize = 10;
@@ -121,7 +120,7 @@ impl Workload {
     fn create(port: u16, seed: u64, database: String) -> Result<Workload> {
         let session = &mut login(port, "root", "")?;
         session.query(&format!("CREATE DATABASE {database}; USE {database}"))?;
-        let script = format!("-- SIXFOLD_TEST_SEED={seed}\n");
+        let script = format!("-- SIXFOLD_TEST_SEEDS={seed}\n");
         let mut workload = Workload { random: Moments::from_seed(seed), database, script };
         for table in 0..TABLES {
             let definition = format!(
@@ -186,7 +185,7 @@ fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
 
 fn check(series: (&str, &str), options: &[&str]) -> Result<()> {
     with_import(series, options, |import| {
-        let seeds = Vec::from_iter(seeds(rounds(4, 100)));
+        let seeds = tests::moments::seeds(0..rounds(4, 100))?;
         seeds.chunks(SEEDS_PER_IMPORT).try_for_each(|seeds| check_seeds(import, seeds))
     })
 }

@@ -88,4 +88,26 @@ fn check_kills(series: &str) -> Result<()> {
     verify(&cluster)
 }
 
+/// A commit that the binary log does not have is durable only once its redo is, whatever the procedure runs after it.
+fn check_hidden_commit(series: &str) -> Result<()> {
+    let Some(cluster) = up(series, &[], &[])? else { return Ok(()) };
+    let mut root = connect(cluster.writer_port())?;
+    root.query(
+        "CREATE DATABASE d; CREATE TABLE d.t (id INT PRIMARY KEY);
+         CREATE PROCEDURE d.hide(id INT) BEGIN SET sql_log_bin = 0; INSERT INTO d.t VALUES (id); SET sql_log_bin = 1;
+         PREPARE plain FROM 'SELECT 1 INTO @one'; EXECUTE plain; END; CALL d.hide(1)",
+    )?;
+    let signal_three =
+        |name| ["a1", "b1", "c1"].iter().try_for_each(|node| cluster.kill(node, name));
+    signal_three("STOP")?;
+    let calling = std::thread::spawn(move || root.query("CALL d.hide(2)").is_ok());
+    std::thread::sleep(Duration::from_secs(1));
+    let has_answered = calling.is_finished();
+    signal_three("CONT")?;
+    let has_succeeded = calling.join().expect("no panic");
+    ensure!(!(has_answered && has_succeeded), "a commit was acknowledged with three copies");
+    Ok(())
+}
+
+on_both_series!(a_procedure_waits_for_its_unlogged_commit, check_hidden_commit);
 on_both_series!(kills_in_large_ddl_lose_nothing_and_reuse_no_id, check_kills);
