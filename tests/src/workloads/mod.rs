@@ -1,4 +1,5 @@
-//! Clients that load a cluster: a ledger of acknowledged commits, and PostgreSQL's own programs.
+//! Clients that load a cluster: a ledger of acknowledged commits, and the servers' own programs.
 
 pub mod ledger;
+pub mod mysql_client;
 pub mod tools;

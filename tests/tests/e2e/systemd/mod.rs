@@ -1,6 +1,7 @@
 //! The package on three Debian hosts under real systemd, set up by the commands of `docs/deploy/three-hosts.md`.
 
 mod full;
+mod mysql;
 pub(crate) mod release;
 mod upgrade;
 mod years;

@@ -1,7 +1,7 @@
 //! An installation whose people and hosts change.
 
 mod full;
-mod people;
+pub(super) mod people;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;

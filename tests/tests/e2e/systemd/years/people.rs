@@ -7,7 +7,11 @@ use tests::cluster::systemd::{SHARED, eventually};
 pub(super) const RULES: &str = r"host all intern all reject\nhost all all all scram-sha-256\n";
 
 /// The error of a script that must fail.
-pub(super) fn refusal(installation: &Installation, host: u8, script: &str) -> Result<String> {
+pub(in crate::systemd) fn refusal(
+    installation: &Installation,
+    host: u8,
+    script: &str,
+) -> Result<String> {
     let error = installation
         .hosts
         .on(host, script)
@@ -77,7 +81,7 @@ pub(super) fn check_refused(
 }
 
 /// Waits until `doctor` finds nothing but what the test's machine causes: its kernel settings and its disk.
-pub(super) fn check_doctor(installation: &Installation, host: u8) -> Result<()> {
+pub(in crate::systemd) fn check_doctor(installation: &Installation, host: u8) -> Result<()> {
     eventually(|| {
         let found = installation.hosts.on(host, "sixfold doctor || true")?;
         let is_known = |line: &str| {
