@@ -164,6 +164,10 @@ fn is_contained(options: Options) -> Result<()> {
     assert_eq!(value::<i64>(&mut writer, "select count(*) from imaged")?, imaged);
     tables[..3].iter().try_for_each(|table| only_the_last_page_is_refused(&mut writer, table))?;
     is_refused(&mut writer, BY_INDEX, "broken", 1)?;
+    // No cache has these pages any more.
+    let output = cluster.try_sixfold(&["verify-volume", "--all"])?;
+    let found = String::from_utf8_lossy(&output.stdout).matches("it cannot be built").count();
+    ensure!(output.status.code() == Some(1) && found == 4, "{output:?}");
     run(
         &mut writer,
         "reindex index broken; truncate truncated; drop table dropped;

@@ -122,6 +122,15 @@ fn everything_that_is_in_the_volume_is_compared_and_the_same() -> Result<()> {
             cluster.connect_when_ready()?.batch_execute("select count(*) from plain")?;
         }
     }
+    for copies in [6, 5] {
+        let report = eventually(|| cluster.sixfold(&["verify-volume", "--all", "--json"]))?;
+        let report: Value = serde_json::from_str(&report)?;
+        let (all, not_cached) = (&report["all_pages"], count(&report, "/main/not_held"));
+        ensure!(all["compared"] == all["pages"] && all["copies"] == copies, "{report:#}");
+        let of_main_forks = count(&report, "/main/compared") + not_cached;
+        ensure!(not_cached > 0 && all["pages"].as_u64() > Some(of_main_forks), "{report:#}");
+        cluster.kill(if copies == 6 { "c1" } else { "c2" }, "KILL")?;
+    }
     Ok(())
 }
 
@@ -215,8 +224,8 @@ fn under_load_pages_on_the_move_are_no_differences() -> Result<()> {
     pgbench(&cluster, &["-i", "-q", "-s", tests::rounds("1", "2")])?;
     std::thread::scope(|scope| {
         let load = scope.spawn(|| pgbench(&cluster, &["-c", "4", "-T", "8"]));
-        for _ in 0..2 {
-            let output = cluster.try_sixfold(&["verify-volume", "--json"])?;
+        for options in [&["--all"][..], &[]] {
+            let output = cluster.try_sixfold(&[&["verify-volume", "--json"], options].concat())?;
             let said = String::from_utf8_lossy(&output.stderr);
             let report: Value =
                 serde_json::from_slice(&output.stdout).context(said.into_owned())?;

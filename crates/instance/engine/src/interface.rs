@@ -293,4 +293,15 @@ pub trait Engine: Sync {
         volume: &str,
         tell: &mut dyn FnMut(&str),
     ) -> Result<Comparison>;
+
+    /// The same, and also compares the copies of every page in storage with each other.
+    #[doc(hidden)]
+    fn verify_all_pages(
+        &self,
+        _control: &Client,
+        _volume: &str,
+        _tell: &mut dyn FnMut(&str),
+    ) -> Result<Comparison> {
+        anyhow::bail!("this engine has no --all; run the command without it")
+    }
 }

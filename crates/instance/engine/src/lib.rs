@@ -11,6 +11,7 @@ pub mod library;
 #[doc(hidden)]
 pub mod login;
 pub mod migration;
+mod names;
 mod parameters_file;
 mod place;
 mod settings;
@@ -20,6 +21,8 @@ pub use checks::{
 };
 pub use interface::{Engine, ParameterCheck, ReplicationSlots};
 pub use launch::{Launch, LaunchOptions};
+#[doc(hidden)]
+pub use names::instance_name;
 #[doc(hidden)]
 pub use parameters_file::hide_parameters;
 pub use place::{CERTIFICATE_FILE, KEY_FILE, Place};

@@ -22,10 +22,8 @@ pub(crate) fn compare(
     let writer = writers.find(|beat| beat.state() == InstanceState::Ready);
     let writer =
         writer.with_context(|| format!("volume {} has no writer that is ready", volume.name))?;
-    tell(&format!(
-        "{} is comparing its files with storage, and its tables with the replicas",
-        writer.name
-    ));
+    let shown = engine::instance_name(control, name, &writer.name);
+    tell(&format!("{shown} is comparing its files with storage, and its tables with the replicas"));
     let report = mysql::verify::request(Path::new(&writer.data_dir))?;
     let (outcome, verdict) = match (report.differences.is_empty(), report.unsettled.is_empty()) {
         (false, _) => (Outcome::Different, "DIFFERENT"),
@@ -48,7 +46,7 @@ pub(crate) fn compare(
         "{verdict} (epoch {}, writer {})\n  tablespaces        {}\n  pages              {} compared, {} changed, freed or \
          compressed since\n  other files        {}\n  replicas           {}, with {} tables equal to the writer's\n",
         volume.epoch,
-        writer.name,
+        shown,
         report.tablespaces,
         report.pages_compared,
         report.pages_not_compared,

@@ -331,4 +331,13 @@ impl Engine for Postgresql {
     ) -> Result<Comparison> {
         verify::compare(control, volume, tell)
     }
+
+    fn verify_all_pages(
+        &self,
+        control: &Client,
+        volume: &str,
+        tell: &mut dyn FnMut(&str),
+    ) -> Result<Comparison> {
+        verify::compare_all_pages(control, volume, tell)
+    }
 }

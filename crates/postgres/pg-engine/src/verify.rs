@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 
 use anyhow::Context as _;
+use compute::verify::AllPages;
 use compute::verify::report::{Difference, Outcome, Pages, Report};
-use engine::{Comparison, DIFFERENCES_LISTED_MAX as LISTED_MAX};
+use engine::{Comparison, DIFFERENCES_LISTED_MAX as LISTED_MAX, instance_name};
 use registry::Client;
 
 pub(crate) fn compare(
@@ -13,17 +14,33 @@ pub(crate) fn compare(
     tell: &mut dyn FnMut(&str),
 ) -> anyhow::Result<Comparison> {
     let report = compute::verify::run(control, volume, tell)?;
-    let outcome = match report.outcome {
+    let json = serde_json::to_string_pretty(&report).context("a report is plain values")?;
+    let text = text(&report, &instance_name(control, volume, &report.writer), None);
+    Ok(Comparison { outcome: outcome(&report), text, json })
+}
+
+pub(crate) fn compare_all_pages(
+    control: &Client,
+    volume: &str,
+    tell: &mut dyn FnMut(&str),
+) -> anyhow::Result<Comparison> {
+    let (report, all) = compute::verify::run_with_all_pages(control, volume, tell)?;
+    let mut json = serde_json::to_value(&report).context("a report is plain values")?;
+    json["all_pages"] = serde_json::json!(all);
+    let text = text(&report, &instance_name(control, volume, &report.writer), Some(&all));
+    Ok(Comparison { outcome: outcome(&report), text, json: format!("{json:#}") })
+}
+
+fn outcome(report: &Report) -> engine::Outcome {
+    match report.outcome {
         Outcome::Same => engine::Outcome::Same,
         Outcome::Different => engine::Outcome::Different,
         Outcome::Unsettled => engine::Outcome::Unsettled,
-    };
-    let json = serde_json::to_string_pretty(&report).context("a report is plain values")?;
-    Ok(Comparison { outcome, text: text(&report), json })
+    }
 }
 
 /// The report for people.
-fn text(report: &Report) -> String {
+fn text(report: &Report, writer: &str, all: Option<&AllPages>) -> String {
     let counts = &report.counts;
     let mut out = format!(
         "{} at {} (epoch {}, checkpoint of {} at {}, {})\n",
@@ -34,15 +51,24 @@ fn text(report: &Report) -> String {
         },
         report.read_point,
         report.epoch,
-        report.writer,
+        writer,
         report.checkpoint,
         plural(u64::from(report.rounds), "round"),
     );
-    if counts.main.not_held > counts.main.compared {
-        out += "  Most pages were not compared, since the writer has not cached them. To include a table, read it first.\n  \
-                A cache in memory has only written pages to compare, so set sixfold.page_cache=disk before that.\n  \
-                `sixfold segment verify` checks the checksums of all pages.\n";
-    }
+    let cached = counts.pages_compared();
+    let not_cached = counts.main.not_held + counts.vm.not_held + counts.init.not_held;
+    out += &match all {
+        Some(AllPages { pages, compared, copies, .. }) => format!(
+            "  {compared} of {pages} pages compared across {copies} copies in storage, {cached} of them also with the writer's cache\n"
+        ),
+        None if not_cached == 0 => {
+            format!("  {cached} of {cached} pages compared with the writer's cache\n")
+        }
+        None => format!(
+            "  {cached} of {} pages compared with the writer's cache; --all also checks the others\n",
+            cached + not_cached
+        ),
+    };
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
     let lines = [
@@ -136,7 +162,7 @@ mod tests {
             differences: vec![Difference::new(key, "byte 9".to_owned(), Some("0/900".to_owned()))],
             unsettled: vec![],
         };
-        let text = text(&report);
+        let text = text(&report, "local-1", None);
         assert!(text.starts_with("DIFFERENT at 0/2000"), "{text}");
         assert!(
             text.contains("different: block 7 of 1663/5/16384: byte 9 [version 0/900]"),
@@ -151,9 +177,10 @@ mod tests {
         });
         assert_eq!(json["differences"][0], expected);
 
-        assert!(!text.contains("Most pages"), "{text}");
+        assert!(text.contains("checkpoint of local-1 ") && !text.contains("--all"), "{text}");
         let mut cold = Report { outcome: Outcome::Same, differences: vec![], ..report };
         (cold.counts.main.compared, cold.counts.main.not_held) = (2, 2364);
-        assert!(super::text(&cold).contains("Most pages were not compared"));
+        let text = super::text(&cold, "local-1", None);
+        assert!(text.contains(" 2 of 2366 pages compared") && text.contains("--all"), "{text}");
     }
 }

@@ -49,7 +49,7 @@ use crate::cli::Command;
 /// Runs a command.
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::VerifyVolume(args) => return Ok(verify_volume::run(&args.of)),
+        Command::VerifyVolume(args) => return Ok(verify_volume::run(&args)),
         Command::Segment(command) => return Ok(segment::run(&command)),
         Command::VerifyRedo(args) => return Ok(verify_redo::run(&args)),
         Command::Doctor(args) => return Ok(doctor::run(&args)),

@@ -18,7 +18,7 @@ use crate::verify::report::{Counts, Pages};
 use crate::verify::stored::{Entries, Storage, Stored};
 
 /// Blocks asked for at once.
-const ASK_BLOCKS: usize = 128;
+pub(super) const ASK_BLOCKS: usize = 128;
 
 /// Something that differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Progress {
 }
 
 /// How many newer read points are tried for a page. The low-water mark can pass one within a second.
-const READ_POINTS_MAX: usize = 5;
+pub(super) const READ_POINTS_MAX: usize = 5;
 
 /// What a look needs, and what it finds.
 pub struct Look<'a> {
@@ -338,7 +338,7 @@ impl Look<'_> {
     }
 }
 
-fn length(content: &Bytes) -> u32 {
+pub(super) fn length(content: &Bytes) -> u32 {
     content[..].try_into().map_or(0, u32::from_le_bytes)
 }
 

@@ -2,9 +2,10 @@
 //! are this directory's README's.
 //!
 //! Reading order: [`report`] (what comes out), [`held`] (the writer's files), `written` (its memory), [`stored`] (what storage
-//! gives), [`judge`] (are two pages the same?), [`mod@counters`], [`look`] (one look at everything); here
+//! gives), [`judge`] (are two pages the same?), [`mod@counters`], [`look`] (one look at everything), `copies` (storage against itself); here
 //! the rounds of looks and what makes a difference certain.
 
+mod copies;
 pub mod counters;
 pub mod held;
 pub mod judge;
@@ -27,6 +28,9 @@ use crate::verify::held::Files;
 use crate::verify::look::{Finding, Look, Progress};
 use crate::verify::report::{Counts, Difference, Outcome, Report};
 use crate::verify::stored::Storage;
+
+#[doc(hidden)]
+pub use copies::AllPages;
 
 /// Looks at most; what differs after the last one has never stood still.
 const ROUNDS: u32 = 12;
@@ -97,6 +101,38 @@ pub fn run(control: &Client, volume: &str, tell: &mut dyn FnMut(&str)) -> anyhow
     Ok(rounds.report(&info, writer.name, read_point, moment))
 }
 
+/// [`run`], and then compares the copies of every page in storage with each other.
+///
+/// # Errors
+/// As [`run`].
+#[doc(hidden)]
+pub fn run_with_all_pages(
+    control: &Client,
+    volume: &str,
+    tell: &mut dyn FnMut(&str),
+) -> anyhow::Result<(Report, AllPages)> {
+    let mut report = run(control, volume, tell)?;
+    let (info, writer) = find(control, volume)?;
+    let (server, mut storage) = (connect(&writer)?, Storage::new(info.clone())?);
+    tell("comparing the copies of every page");
+    let (all, different, unread) =
+        copies::compare(&mut storage, &|| flushed(&server), &mut teller(0, tell))?;
+    same_epoch(control, &info)?;
+    let known: BTreeSet<String> = report.differences.iter().map(|one| one.what.clone()).collect();
+    report.differences.extend(different.into_iter().filter(|one| !known.contains(&one.what)));
+    report.unsettled.extend(unread);
+    report.outcome = outcome(&report.differences, &report.unsettled);
+    Ok((report, all))
+}
+
+fn outcome(differences: &[Difference], unsettled: &[Difference]) -> Outcome {
+    match (differences.is_empty(), unsettled.is_empty()) {
+        (false, _) => Outcome::Different,
+        (true, false) => Outcome::Unsettled,
+        (true, true) => Outcome::Same,
+    }
+}
+
 /// Rule Q6. What differs twice is different: VACUUM logs that old ids are gone just before it counts
 /// them as gone, so a checkpoint may come in between.
 fn counters(
@@ -155,11 +191,7 @@ impl Rounds {
         let mut unsettled = self.unsettled;
         unsettled.extend(self.suspects.values().map(|(finding, _)| difference(finding, "")));
         Report {
-            outcome: match (self.differences.is_empty(), unsettled.is_empty()) {
-                (false, _) => Outcome::Different,
-                (true, false) => Outcome::Unsettled,
-                (true, true) => Outcome::Same,
-            },
+            outcome: outcome(&self.differences, &unsettled),
             epoch: info.epoch,
             writer,
             read_point: read_point.to_string(),
@@ -221,17 +253,17 @@ fn find(control: &Client, name: &str) -> anyhow::Result<(VolumeInfo, InstanceHea
                 return Ok((control.volume(info.id)?, writer));
             }
             _ if begun.elapsed() < WRITER_LIMIT => std::thread::sleep(PAUSE_MIN),
-            Some(writer) => bail!("the writer {} is not ready but {}", writer.name, writer.state),
-            None => bail!("volume `{name}` has no writer; start one (`sixfold dev start writer`)"),
+            Some(writer) => bail!("the writer is not ready but {}", writer.state),
+            None => bail!("volume `{name}` has no writer; see `sixfold status`"),
         }
     }
 }
 
 fn connect(writer: &InstanceHeartbeat) -> anyhow::Result<Worker> {
     let worker = Worker::new(Path::new(&writer.data_dir).parent().unwrap_or(Path::new("")));
-    worker.writer_status().with_context(|| {
-        format!("cannot reach {}'s PostgreSQL; is it running? (`sixfold status`)", writer.name)
-    })?;
+    worker
+        .writer_status()
+        .context("cannot reach the writer's PostgreSQL; is it running? (`sixfold status`)")?;
     Ok(worker)
 }
 

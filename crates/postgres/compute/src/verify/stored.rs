@@ -193,15 +193,8 @@ impl Storage {
         fork: Fork,
         blocks: &[u32],
     ) -> anyhow::Result<Vec<Stored>> {
-        let mut groups: BTreeMap<GroupId, Vec<(usize, PageKey)>> = BTreeMap::new();
-        for (index, block) in blocks.iter().enumerate() {
-            if let Some(group) = catalog.group_of(rel, fork, *block) {
-                let key = Key::Block(rel, fork, *block).encode();
-                groups.entry(group).or_default().push((index, key));
-            }
-        }
         let mut found = vec![Stored::Absent; blocks.len()];
-        for (group, wanted) in groups {
+        for (group, wanted) in by_group(catalog, rel, fork, blocks) {
             let answers = self.pages(group, wanted.iter().map(|(_, key)| *key).collect())?;
             for ((index, _), answer) in wanted.into_iter().zip(answers) {
                 if let Some(place) = found.get_mut(index) {
@@ -225,36 +218,15 @@ impl Storage {
             if wanted.is_empty() {
                 break;
             }
-            let message = Message::ReadPages {
-                segment,
-                read_point: self.read_point,
-                complete_to: route.complete_to,
-                keys: wanted.iter().filter_map(|index| keys.get(*index).copied()).collect(),
-            };
-            let answers = match self.reader.ask_one(node, &message) {
-                Ok(Message::Pages(answers)) if answers.len() == wanted.len() => answers,
-                Ok(_) => {
-                    silent.push(format!("{node}: the answer is not these pages"));
-                    continue;
-                }
+            let asked = wanted.iter().filter_map(|index| keys.get(*index).copied()).collect();
+            let answers = match self.ask(node, segment, route.complete_to, asked) {
+                Ok(answers) => answers,
                 Err(error) => {
                     silent.push(format!("{node}: {error:#}"));
                     continue;
                 }
             };
             for (index, answer) in wanted.into_iter().zip(answers) {
-                let answer = match answer {
-                    PageAnswer::Absent => Stored::Absent,
-                    PageAnswer::Page { version, bytes } => {
-                        match keys.get(index).and_then(|key| Marker::parse(key, &bytes)) {
-                            Some(Marker { span, reason, .. }) => Stored::Refused(format!(
-                                "{node}: it cannot be built (record {span}: {reason})"
-                            )),
-                            None => Stored::Page(version, bytes),
-                        }
-                    }
-                    PageAnswer::Failed(refusal) => Stored::Refused(format!("{node}: {refusal}")),
-                };
                 if let Some(place) = found.get_mut(index) {
                     *place = Some(answer);
                 }
@@ -263,6 +235,84 @@ impl Storage {
         let answered = found.into_iter().collect::<Option<Vec<_>>>();
         answered.with_context(|| format!("group {group} cannot be read: {}", silent.join("; ")))
     }
+
+    /// Whether every member of every group may be asked at the read point.
+    pub(super) fn can_all_members_answer(&self) -> bool {
+        self.routes.values().all(|route| quorum::is_fully_replicated(route.readers.len()))
+    }
+
+    /// For each of these blocks, what every member gives that may answer and does.
+    pub(super) fn copies(
+        &mut self,
+        catalog: &Catalog,
+        rel: Rel,
+        fork: Fork,
+        blocks: &[u32],
+    ) -> anyhow::Result<Vec<Vec<(NodeId, Stored)>>> {
+        let mut found = vec![Vec::new(); blocks.len()];
+        for (group, wanted) in by_group(catalog, rel, fork, blocks) {
+            let (route, segment) = self.route(group)?;
+            for node in route.readers {
+                let keys = wanted.iter().map(|(_, key)| *key).collect();
+                let Ok(answers) = self.ask(node, segment, route.complete_to, keys) else {
+                    // Otherwise every request would wait for it.
+                    if let Some(route) = self.routes.get_mut(&group) {
+                        route.readers.retain(|reader| *reader != node);
+                    }
+                    continue;
+                };
+                for ((index, _), answer) in wanted.iter().zip(answers) {
+                    if let Some(copies) = found.get_mut(*index) {
+                        copies.push((node, answer));
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// One member's pages.
+    fn ask(
+        &mut self,
+        node: NodeId,
+        segment: SegmentId,
+        complete_to: Lsn,
+        keys: Vec<PageKey>,
+    ) -> anyhow::Result<Vec<Stored>> {
+        let read_point = self.read_point;
+        let message = Message::ReadPages { segment, read_point, complete_to, keys: keys.clone() };
+        let answers = match self.reader.ask_one(node, &message)? {
+            Message::Pages(answers) if answers.len() == keys.len() => answers,
+            _ => bail!("the answer is not these pages"),
+        };
+        let stored = |(key, answer): (&PageKey, PageAnswer)| match answer {
+            PageAnswer::Absent => Stored::Absent,
+            PageAnswer::Page { version, bytes } => match Marker::parse(key, &bytes) {
+                Some(Marker { span, reason, .. }) => {
+                    Stored::Refused(format!("{node}: it cannot be built (record {span}: {reason})"))
+                }
+                None => Stored::Page(version, bytes),
+            },
+            PageAnswer::Failed(refusal) => Stored::Refused(format!("{node}: {refusal}")),
+        };
+        Ok(keys.iter().zip(answers).map(stored).collect())
+    }
+}
+
+/// The keys of those of these blocks that lie in a group, each with its index in `blocks`.
+fn by_group(
+    catalog: &Catalog,
+    rel: Rel,
+    fork: Fork,
+    blocks: &[u32],
+) -> BTreeMap<GroupId, Vec<(usize, PageKey)>> {
+    let mut groups: BTreeMap<GroupId, Vec<(usize, PageKey)>> = BTreeMap::new();
+    for (index, block) in blocks.iter().enumerate() {
+        if let Some(group) = catalog.group_of(rel, fork, *block) {
+            groups.entry(group).or_default().push((index, Key::Block(rel, fork, *block).encode()));
+        }
+    }
+    groups
 }
 
 /// How an operator's command introduces itself.

@@ -8,11 +8,11 @@ use std::process::ExitCode;
 use engine::Outcome;
 use registry::Client;
 
-use crate::cli::VolumeArgs;
+use self::args::VerifyVolumeArgs;
 use crate::output::{print_result, say};
 
 /// Compares, and prints what came out.
-pub(crate) fn run(args: &VolumeArgs) -> ExitCode {
+pub(crate) fn run(args: &VerifyVolumeArgs) -> ExitCode {
     match compare(args) {
         Ok(Outcome::Same) => ExitCode::SUCCESS,
         Ok(Outcome::Different) => ExitCode::from(1),
@@ -24,14 +24,18 @@ pub(crate) fn run(args: &VolumeArgs) -> ExitCode {
     }
 }
 
-fn compare(args: &VolumeArgs) -> anyhow::Result<Outcome> {
+fn compare(VerifyVolumeArgs { of: args, all }: &VerifyVolumeArgs) -> anyhow::Result<Outcome> {
     let control = Client::new(&args.cluster.control_address()?);
     let volume = control.volume_named(&args.volume)?;
     let found = volume.map(|volume| control.volume_with_engine(volume.id)).transpose()?;
     // The default engine explains a volume that does not exist.
     let engine = admin::engines::of(&found.map(|found| found.engine).unwrap_or_default());
     let mut tell = |line: &str| say(&format!("verify-volume: {line}"));
-    let comparison = engine.verify_volume(&control, &args.volume, &mut tell)?;
+    let comparison = if *all {
+        engine.verify_all_pages(&control, &args.volume, &mut tell)?
+    } else {
+        engine.verify_volume(&control, &args.volume, &mut tell)?
+    };
     print_result(if args.json { &comparison.json } else { &comparison.text })?;
     Ok(comparison.outcome)
 }
