@@ -118,6 +118,7 @@ impl DevelopmentCluster for Development {
     }
 
     fn launch(&self, name: &str, spawn: Spawn<'_>) -> anyhow::Result<()> {
+        self.layout.link_log(name).ok(); // otherwise its log has the daemon's name
         holds::launch(&self.layout, own_name(name), spawn)
     }
 }

@@ -23,6 +23,8 @@ pub use operations::faults::{Fault, kill, wipe};
 pub use operations::inspect::writer_dir;
 pub use operations::inspect::{describe, examine};
 pub use operations::recover::with_nodes;
+#[doc(hidden)]
+pub use operations::replicas::replica_name;
 pub use operations::replicas::{add_replica, remove_replica};
 pub use operations::serve::{Serving, check_servable, serve, stop_serving};
 pub use operations::start::start;

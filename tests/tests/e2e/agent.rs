@@ -205,7 +205,7 @@ mod full {
         for words in [&["status"][..], &["failover"], &["dev", "start", "local-1"]] {
             let output = dev.try_sixfold(words)?;
             let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-            ensure!(said.contains("cluster main is stopped"), "{said}");
+            ensure!(said.contains("cluster main") && said.contains(" is stopped"), "{said}");
         }
         let main = run(&dev, "start main", &[])?;
         ensure!(all_available(&main) && main["instances"][0]["role"] == "writer", "{main:#}");

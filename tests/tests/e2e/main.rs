@@ -136,6 +136,8 @@ mod small_cache;
 #[cfg(feature = "suites")]
 mod standby;
 #[cfg(feature = "suites")]
+mod status;
+#[cfg(feature = "suites")]
 mod supervision;
 #[cfg(feature = "suites")]
 mod systemd;

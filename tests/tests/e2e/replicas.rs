@@ -302,7 +302,7 @@ fn replicas_follow_a_writer_opened_again_and_hold_back_nothing_for_long() -> Res
     cluster.wait_until("the lag is known", lag)?;
 
     refused(&cluster, &["replica", "add", "replica-1"], "already exists")?;
-    refused(&cluster, &["replica", "add", "other"], "replica-1 to replica-15")?;
+    refused(&cluster, &["replica", "add", "other"], "local-2 to local-16")?;
     refused(&cluster, &["replica", "remove", "writer"], "sixfold failover")?;
     refused(&cluster, &["dev", "up", "--replicas", "16"], "0..=15")?;
     refused_replica(&cluster, "replica-1", "main", "in use")?;

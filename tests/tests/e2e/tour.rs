@@ -46,10 +46,7 @@ fn start_cluster(network: &Namespaces, checkout: &Path) -> Result<()> {
 /// The ends of the logs that tell why an instance has failed.
 fn instance_logs(checkout: &Path) -> Result<String> {
     let mut tail = std::process::Command::new("sh");
-    tail.args([
-        "-c",
-        "tail -n 25 log/control.log log/writer.log log/main-*.log instances/*/postgres.log",
-    ]);
+    tail.args(["-c", "tail -n 25 log/control.log log/local-*.log instances/*/postgres.log"]);
     let output = tail.current_dir(checkout.join("sixfold-dev")).output()?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -84,10 +81,11 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
         "{printed}\nthe tour stopped:\n{read}\n{}",
         instance_logs(checkout)?
     );
+    check_every_page_was_compared(&printed)?;
     if is_inconclusive {
         eventually(|| {
             let mut verify = network.command(HOST, sixfold_binary());
-            let output = verify.arg("verify-volume").current_dir(checkout).output()?;
+            let output = verify.args(["verify-volume", "--all"]).current_dir(checkout).output()?;
             ensure!(output.status.success(), "{output:?}");
             Ok(())
         })?;
@@ -100,6 +98,7 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
     {
         ensure!(printed.contains(said), "nothing said `{said}`:\n{printed}");
     }
+    ensure!(printed.contains("yes, local-1 takes writes"), "`status` has no answer:\n{printed}");
     let counts = printed.lines().filter(|line| line.trim() == "1000").count();
     ensure!(counts == 2, "the reader endpoint and the copy should have 1000 rows:\n{printed}");
     eventually(|| {
@@ -109,6 +108,18 @@ fn the_readmes_tour_runs_as_one_block() -> Result<()> {
             serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))
         })
     })
+}
+
+/// After the tour's wipe and failover, the writer has cached only a few of the pages.
+fn check_every_page_was_compared(printed: &str) -> Result<()> {
+    let counts = printed.lines().find_map(|line| {
+        let (compared, all) = line.split_once(" pages compared across ")?.0.split_once(" of ")?;
+        Some((compared.trim().parse::<u64>().ok()?, all.parse::<u64>().ok()?))
+    });
+    // The catalogs of a new cluster's three databases alone have more.
+    let is_all = counts.is_some_and(|(compared, all)| compared == all && all > 2_000);
+    ensure!(is_all, "`verify-volume` has not compared every page:\n{printed}");
+    Ok(())
 }
 
 /// Checks that `status`, `cluster show`, `host list` and `doctor` say the same of a healthy `main`.

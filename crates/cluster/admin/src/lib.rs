@@ -55,6 +55,6 @@ pub use progress::Log;
 pub use progress::{Progress, Terminal, wait_for};
 #[doc(hidden)]
 pub use replaced::allow_writes;
-pub use switchover::{Switchover, switch_over, switch_over_with};
 #[doc(hidden)]
-pub use switchover::{begin_switchover, instance_name};
+pub use switchover::begin_switchover;
+pub use switchover::{Switchover, switch_over, switch_over_with};

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use engine::instance_name;
 use registry::InstanceState;
 use registry::fitness::SwitchRequest;
 use registry::{Client, ControlStatus, InstanceRole, SwitchBegun, SwitchOver, VolumeInfo};
@@ -76,15 +77,6 @@ pub fn begin_switchover(
     force: bool,
 ) -> Result<SwitchBegun, registry::Error> {
     client.request_switch(volume, &SwitchRequest { switch: SwitchOver { target }, force })
-}
-
-/// The name that a daemon's instance has in its cluster, or else the daemon's own.
-#[doc(hidden)]
-pub fn instance_name(client: &Client, cluster: &str, daemon: &str) -> String {
-    let records =
-        client.observe_cluster(cluster).into_iter().flat_map(|status| status.cluster.instances);
-    let mut own = records.filter(|record| record.process == daemon);
-    own.next().map_or_else(|| daemon.to_owned(), |record| record.name)
 }
 
 /// Waits until the chosen instance is the writer, or with `is_any_welcome` any other than the old one.

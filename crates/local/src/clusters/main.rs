@@ -2,7 +2,7 @@
 
 use registry::{
     ClusterEdits, ClusterRecord, ClusterUpdate, ObservedCluster, Parameters, READER_ENDPOINT,
-    WRITER_ENDPOINT, WriteForwarding,
+    WRITER_ENDPOINT, WriteForwarding, local_names,
 };
 
 use super::parameters;
@@ -96,8 +96,11 @@ fn instance_changes(
         let is_due = match record(process) {
             Some(known) => known.listener != listener(saved.instance_port(process)),
             None if process == WRITER => is_new(saved, main) || staying.is_empty(),
-            // After a blue/green switchover, another daemon goes by its name.
-            None => sets_replicas && !main.instances.iter().any(|known| known.is_called(process)),
+            // After a blue/green switchover or `cluster add-instance`, another daemon goes by one of its names.
+            None => {
+                let name = local_names::of_daemon(process).unwrap_or_default();
+                sets_replicas && main.instance(process).or(main.instance(&name)).is_none()
+            }
         };
         if is_due {
             changes.extend(place_instance(saved, all, main, process));
@@ -119,7 +122,7 @@ mod tests {
     }
 
     fn instance(process: &str, listener: Listener) -> InstanceRecord {
-        let name = registry::local_names::of_daemon(process).expect("one of main's");
+        let name = local_names::of_daemon(process).expect("one of main's");
         let json = serde_json::json!({
             "name": name, "process": process, "id": 1, "zone": "a", "listener": listener, "slot": 0,
             "tier": 1, "parameters": {}, "reboots": 0, "transition": null, "annotations": {},

@@ -5,13 +5,17 @@
 //! DIR/nodes/NAME        a storage node's disk           DIR/run/NAME.pid   number and start time
 //! DIR/agent             the agent's state               DIR/run/NAME.held  the agent leaves it down
 //! DIR/instances/NAME    an instance's cache             DIR/log/NAME.log
+//! DIR/log/writer.log, replica-N.log   links to local-N.log, under the names of the daemons
 //! DIR/instances/pg_hba.conf   who may log in to any of them; a pg_ident.conf beside it is used too
 //! DIR/backup            backups, unless --backup says otherwise      DIR/tls   the CA and identities
 //! ```
 
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use registry::local_names;
 
 use super::names::{AGENT, CONTROL};
 
@@ -52,8 +56,28 @@ impl Layout {
         self.dir.join("log")
     }
 
+    /// A process's log. If the file of its name is a link, this is where the link leads.
     pub(crate) fn log(&self, name: &str) -> PathBuf {
-        self.logs().join(format!("{name}.log"))
+        let file = self.logs().join(format!("{name}.log"));
+        fs::read_link(&file).map_or(file, |target| self.logs().join(target))
+    }
+
+    /// Names the log of one of `main`'s daemons after its instance, and leaves a link under the daemon's name.
+    pub(crate) fn link_log(&self, daemon: &str) -> io::Result<()> {
+        let link = self.logs().join(format!("{daemon}.log"));
+        let Some(name) = local_names::of_daemon(daemon).filter(|_| !link.is_symlink()) else {
+            return Ok(());
+        };
+        let name = format!("{name}.log");
+        // An earlier release has written there. Anything else, such as a pipe, is the user's.
+        if link.is_file() {
+            // volatile: a log
+            let mut log =
+                File::options().create(true).append(true).open(self.logs().join(&name))?;
+            io::copy(&mut File::open(&link)?, &mut log)?;
+            fs::remove_file(&link)?;
+        }
+        std::os::unix::fs::symlink(name, link)
     }
 
     pub(crate) fn pid_file(&self, name: &str) -> PathBuf {

@@ -87,3 +87,18 @@ fn another_format_and_another_directory_are_refused() {
     let error = error.expect_err("a file").to_string();
     assert!(error.contains("choose another"), "{error}");
 }
+
+#[test]
+fn an_earlier_releases_log_gets_its_instances_name_and_keeps_its_own() -> std::io::Result<()> {
+    let (_dir, layout) = layout();
+    std::fs::create_dir_all(layout.logs())?;
+    let [old, new] = ["writer.log", "local-1.log"].map(|name| layout.logs().join(name));
+    std::fs::write(&old, "earlier")?;
+    for daemon in ["writer", "writer", "orders-1"] {
+        layout.link_log(daemon)?;
+    }
+    assert_eq!(layout.log("writer"), new);
+    assert_eq!([std::fs::read_to_string(old)?, std::fs::read_to_string(new)?], ["earlier"; 2]);
+    assert_eq!(std::fs::read_dir(layout.logs())?.count(), 2);
+    Ok(())
+}

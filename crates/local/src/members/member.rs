@@ -130,13 +130,18 @@ pub(crate) fn all(layout: &Layout, saved: &Saved) -> Vec<Member> {
     all
 }
 
-/// The member of this name. An instance also goes by its name in its cluster.
+/// The member of this name. An instance also goes by its name in its cluster, and by its alias there.
 pub(crate) fn find(layout: &Layout, saved: &Saved, name: &str) -> anyhow::Result<Member> {
     let all = all(layout, saved);
     let daemon = local_names::daemon(name);
     let found = (all.iter().find(|member| member.name == name))
         .or_else(|| all.iter().find(|member| member.shown_name() == name))
-        .or_else(|| all.iter().find(|member| member.name == daemon));
+        .or_else(|| all.iter().find(|member| member.name == daemon))
+        .or_else(|| {
+            let clusters = Files::new(&layout.agent()).clusters();
+            let record = clusters.iter().find_map(|cluster| cluster.instance(name))?;
+            all.iter().find(|member| member.name == record.process)
+        });
     let Some(found) = found else {
         let regions = saved.regions.all.iter().map(String::as_str);
         let names: Vec<&str> = all.iter().map(Member::shown_name).chain(regions).collect();

@@ -55,7 +55,7 @@ fn kill_member(
     let saved = layout.require()?;
     let primary = if name == PRIMARY { Some(primary(&saved)?) } else { None };
     let member = find(layout, &saved, primary.as_deref().unwrap_or(name))?;
-    let name = if primary.is_some() { member.shown_name() } else { name };
+    let name = member.shown_name();
     let look = || member.processes(layout);
     let ends = matches!(signal, Fault::Kill | Fault::Term);
     // Without a process, the agent may be about to start one.
@@ -151,6 +151,7 @@ pub fn wipe(dir: &Path, name: &str) -> anyhow::Result<String> {
     };
     let saved = layout.require()?;
     let member = find(layout, &saved, name)?;
+    let name = member.shown_name();
     if member.role == Role::Control {
         bail!(
             "refusing to wipe {CONTROL}: its store records the volumes, epochs and members; to start over, stop the cluster and remove {}",
@@ -179,5 +180,8 @@ pub fn wipe(dir: &Path, name: &str) -> anyhow::Result<String> {
             return Err(error).with_context(|| format!("cannot remove {}", dir.display()));
         }
     }
-    Ok(format!("wiped {name} ({})", dir.display()))
+    Ok(match member.role {
+        Role::Compute => format!("wiped the cache of {name}"),
+        _ => format!("wiped {name} ({})", dir.display()),
+    })
 }

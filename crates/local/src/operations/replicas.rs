@@ -15,6 +15,7 @@ use crate::clusters::{main, requests};
 use crate::directory::layout::Layout;
 use crate::directory::names::REPLICAS;
 use crate::directory::saved::Saved;
+use crate::members::member;
 use crate::supervisor::request::{Request, ask};
 
 fn find_main<'a>(saved: &Saved, all: &'a [ObservedCluster]) -> anyhow::Result<&'a ObservedCluster> {
@@ -46,11 +47,14 @@ pub fn add_replica(layout: &Layout, name: Option<String>, waits: bool) -> anyhow
     let started = wait_for_instance(layout, process, waits)?;
     let name = added.cluster.instances.last().map_or(process, |record| &record.name);
     let port = saved.instance_port(process);
-    Ok(format!("added {name}, also called {process}{} on port {port}", process_note(started)))
+    Ok(format!("added {name}{} on port {port}", process_note(started)))
 }
 
 fn free_daemon(main: &ClusterRecord, name: Option<&str>) -> anyhow::Result<&'static str> {
-    let is_free = |name: &&str| main.instances.iter().all(|known| known.process != *name);
+    let is_free = |daemon: &&str| {
+        let name = local_names::of_daemon(daemon).unwrap_or_default();
+        main.instances.iter().all(|known| known.process != *daemon && known.name != name)
+    };
     let Some(name) = name else {
         return REPLICAS.into_iter().find(is_free).context(
             "the volume already has the maximum of 15 replicas; remove one first with `sixfold replica remove NAME`",
@@ -58,10 +62,18 @@ fn free_daemon(main: &ClusterRecord, name: Option<&str>) -> anyhow::Result<&'sta
     };
     let known = REPLICAS.into_iter().find(|known| *known == local_names::daemon(name));
     let known = known.with_context(|| {
-        format!("`{name}` is not a valid replica name; use replica-1 to replica-15, or any name with `sixfold cluster add-instance main`")
+        format!("`{name}` is not a valid replica name; use local-2 to local-16, or any name with `sixfold cluster add-instance main`")
     })?;
+    let name = local_names::of_daemon(known).unwrap_or_default();
     ensure!(is_free(&known), "{name} already exists; omit the name to get the first unused one");
     Ok(known)
+}
+
+/// The name under which the instance that also goes by this one is shown.
+#[doc(hidden)]
+pub fn replica_name(layout: &Layout, name: &str) -> String {
+    let found = layout.require().and_then(|saved| member::find(layout, &saved, name));
+    found.map_or_else(|_| name.to_owned(), |member| member.shown_name().to_owned())
 }
 
 /// Stops a replica and deletes its cache.
@@ -78,12 +90,13 @@ pub fn remove_replica(layout: &Layout, name: &str) -> anyhow::Result<()> {
     let Some(at) = at else {
         bail!("there is no replica `{name}` in this cluster; see `sixfold replica list`")
     };
+    let record = &cluster.instances[at];
     ensure!(
         !instances[at].is_writer,
-        "{name} is the writer of volume {}; promote another instance first with `sixfold failover`",
+        "{} is the writer of volume {}; promote another instance first with `sixfold failover`",
+        record.name,
         cluster.name
     );
-    let record = &cluster.instances[at];
     let status = control
         .update_cluster(&cluster.name, vec![ClusterUpdate::RemoveInstance(record.name.clone())])?;
     admin::clusters::wait_until_settled(&control, status, Some(&record.name), &Terminal)?;

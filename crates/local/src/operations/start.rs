@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use registry::InstanceState;
 use registry::{
     AssignedCluster, Client, ClusterPhase, ClusterRecord, DbState, InstanceAction, NodeState,
+    local_names,
 };
 use system::processes::Process;
 use system::say;
@@ -37,6 +38,7 @@ pub fn start(dir: &Path, name: &str, waits: bool) -> anyhow::Result<String> {
 
 fn start_member(layout: &Layout, name: &str, waits: bool) -> anyhow::Result<String> {
     let member = find(layout, &layout.require()?, name)?;
+    let name = member.shown_name();
     if !member.role.is_run_by_agent() {
         let pid = ask(layout, &Request::Start(member.name.clone()))?;
         if waits {
@@ -112,16 +114,17 @@ pub(crate) fn wait_for_instance(
 ) -> anyhow::Result<Option<Process>> {
     let (saved, earlier) = (layout.require()?, pid_text(layout, daemon));
     let agent = find(layout, &saved, AGENT)?;
+    let name = local_names::of_daemon(daemon).unwrap_or_else(|| daemon.to_owned());
     let mut found = None;
     wait_for(READY_WITHIN, &Terminal, || {
         found = member::instances(layout, &saved).into_iter().find(|known| known.name == daemon);
         let is_expected = found.is_none() && agent.is_running(layout);
-        Ok(is_expected.then(|| format!("the agent has not been told of {daemon}")))
+        Ok(is_expected.then(|| format!("the agent has not been told of {name}")))
     })?;
     match found {
         Some(member) => wait_for_agent(layout, &member, &earlier, waits),
         None => {
-            say(&format!("{daemon} is not ready until the agent runs; see `sixfold status`"));
+            say(&format!("{name} is not ready until the agent runs; see `sixfold status`"));
             Ok(None)
         }
     }

@@ -115,7 +115,7 @@ impl ClusterArgs {
     }
 
     /// Says that backup is off, and how to turn it on in this kind of cluster.
-    fn backup_is_off(&self) -> String {
+    pub fn backup_is_off(&self) -> String {
         match (self.join_file(), self.config_file().is_some() || self.named_control().is_some()) {
             (Some(_), _) => OFF.to_owned(),
             (None, true) => format!(

@@ -28,9 +28,13 @@ impl GroupPage {
         Ok(())
     }
 
+    pub(crate) fn is_given(&self) -> bool {
+        self.groups.is_some()
+    }
+
     /// Whether so many groups are listed one by one.
     pub(crate) fn lists(&self, groups: usize) -> bool {
-        self.groups.is_some() || groups <= LISTED_MAX
+        self.is_given() || groups <= LISTED_MAX
     }
 }
 

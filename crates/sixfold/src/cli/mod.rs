@@ -114,7 +114,7 @@ pub(crate) enum Command {
     Api(ApiArgs),
     /// Run a name server for the endpoints, give an installation its domain, or print the CA for clients.
     Dns(DnsArgs),
-    /// Show a volume's state, processes, protection groups and instances.
+    /// Show whether each cluster is up, safe and backed up.
     Status(StatusArgs),
     /// Check an installation's health, and say how to correct what is wrong.
     Doctor(DoctorArgs),
@@ -123,7 +123,7 @@ pub(crate) enum Command {
     /// Replicate a database into other regions, and move its primary between them.
     #[command(subcommand)]
     Global(GlobalCommand),
-    /// Compare the pages in storage with those that the writer has cached.
+    /// Compare the pages in storage with those that the writer has cached, or with --all, every page.
     VerifyVolume(VerifyVolumeArgs),
     /// Replay WAL and compare the result with PostgreSQL's own page images.
     VerifyRedo(VerifyRedoArgs),

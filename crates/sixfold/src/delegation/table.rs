@@ -112,7 +112,7 @@ impl Entry {
 pub(super) fn entry(command: &str) -> Option<Entry> {
     let of_administrator = Entry { needs: Needs::Administrator, ..LOCAL }.with_bucket();
     Some(match command {
-        "status" => limited(Read, SELECTED, &["groups"]),
+        "status" => limited(Read, SELECTED, &["detail", "groups"]),
         "replica list" => limited(Read, SELECTED, &[]),
         "settings show" => limited(Read, VOLUME, &["names"]),
         "cluster list" => limited(Read, Clusters::Filtered, &[]),

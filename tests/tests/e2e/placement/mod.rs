@@ -237,7 +237,7 @@ mod full {
         )?;
         site.until("both are named", || {
             let status = site.sixfold("status --volume db")?;
-            let line = status.lines().find(|line| line.starts_with("db-2 cannot serve everything"));
+            let line = status.lines().find(|line| line.contains("db-2 cannot serve everything"));
             let line = line.with_context(|| status.clone())?;
             Ok(line.contains("database shop is sorted with glibc 2.17")
                 && line.contains("collation old in")

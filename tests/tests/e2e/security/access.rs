@@ -245,7 +245,7 @@ fn commands_act_as_their_identity(target: &Target<'_>) -> Result<()> {
     let dir = target.cluster.data_dir().join("tls/operator");
     let operator = dir.to_str().context("UTF-8")?;
     let status = target.cluster.sixfold(&["status", "--tls", operator])?;
-    ensure!(status.contains("healthy"), "{status}");
+    ensure!(status.contains("6 of 6 copies"), "{status}");
     let refused =
         target.cluster.try_sixfold(&["volume", "limit", VOLUME, "1GB", "--tls", operator])?;
     let said = String::from_utf8(refused.stderr)?;

@@ -26,7 +26,9 @@ const PLUGIN: &str = "$libdir/test_decoding";
 fn logged(cluster: &Cluster, name: &str, words: &str) -> Result<()> {
     eventually(|| {
         let mut grep = Command::new("grep");
+        // The daemon's log is a link, which is followed only if it is named.
         grep.args(["-rqF", "--include=postgres.log", &format!("--include={name}.log"), words]);
+        grep.arg(cluster.data_dir().join(format!("log/{name}.log")));
         ensure!(
             grep.arg(cluster.data_dir()).status()?.success(),
             "no `{words}`\n{}",

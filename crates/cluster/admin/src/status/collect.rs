@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context as _;
 use registry::InstanceState;
 use registry::{
     Client, ControlStatus, Health, InstanceInfo, NodeState, ObservedCluster, READER_ENDPOINT,
@@ -20,7 +21,13 @@ pub const NOT_CREATED: &str = "not created";
 
 /// Status of a deployment named by its control plane.
 pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
-    let status = status_with_groups(control, volume)?;
+    of_each_volume(control, &[volume])?.pop().context("there is a report for each volume")
+}
+
+/// The same for several volumes. Every storage node is asked only once.
+#[doc(hidden)]
+pub fn of_each_volume(control: &Client, volumes: &[&str]) -> anyhow::Result<Vec<Report>> {
+    let status = status_with_groups(control, volumes)?;
     let answers = ask_nodes(&status);
     let mut processes = vec![ProcessLine {
         role: "control".to_owned(),
@@ -52,24 +59,28 @@ pub fn of_deployment(control: &Client, volume: &str) -> anyhow::Result<Report> {
         state: heard((!has_stopped(instance)).then_some(instance.seen_ms_ago)),
         ..ProcessLine::default()
     }));
-    let asked = status.volumes.iter().find(|known| known.name == volume).map(|known| known.id);
-    let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
-    let instances = of_it.map(instance_line).collect();
-    let report = assemble(Some(&status), &answers, volume, processes, instances);
-    let report = with_clusters(report, &control.observe_clusters().unwrap_or_default());
-    Ok(with_health(with_replicas(report, &control.replicas()?), &control.health()?, &answers))
+    let clusters = control.observe_clusters().unwrap_or_default();
+    let (replicas, health) = (control.replicas()?, control.health()?);
+    let describe = |volume: &&str| {
+        let asked = status.volumes.iter().find(|known| known.name == *volume).map(|known| known.id);
+        let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
+        let instances = of_it.map(instance_line).collect();
+        let report = assemble(Some(&status), &answers, volume, processes.clone(), instances);
+        with_health(with_replicas(with_clusters(report, &clusters), &replicas), &health, &answers)
+    };
+    Ok(volumes.iter().map(describe).collect())
 }
 
-/// The control plane's status, with all groups of only this volume.
+/// The control plane's status, with all groups of only these volumes.
 pub(super) fn status_with_groups(
     control: &Client,
-    volume: &str,
+    volumes: &[&str],
 ) -> Result<ControlStatus, registry::Error> {
     let mut status = control.status_in_brief()?;
-    if let Some(brief) = status.volumes.iter_mut().find(|known| known.name == volume)
-        && let Some(whole) = control.volume_named(volume)?
-    {
-        *brief = whole;
+    for brief in status.volumes.iter_mut().filter(|known| volumes.contains(&&*known.name)) {
+        if let Some(whole) = control.volume_named(&brief.name)? {
+            *brief = whole;
+        }
     }
     Ok(status)
 }

@@ -5,9 +5,9 @@ mod lazy_restore;
 mod report;
 mod supervised;
 
-#[doc(hidden)]
-pub use collect::NOT_CREATED;
 pub use collect::of_deployment;
+#[doc(hidden)]
+pub use collect::{NOT_CREATED, of_each_volume};
 pub use lazy_restore::lazy_restore;
 pub use report::{Endpoints, Group, GroupMember, Instance, ProcessLine, Report, Volume};
 pub use supervised::{Member, Supervised, of_supervised};

@@ -54,7 +54,8 @@ pub struct Member {
 
 /// The status of one of the cluster's volumes.
 pub fn of_supervised(own: &Supervised, volume: &str) -> Report {
-    let status = own.control.as_ref().and_then(|control| status_with_groups(control, volume).ok());
+    let status =
+        own.control.as_ref().and_then(|control| status_with_groups(control, &[volume]).ok());
     let cluster = status.as_ref().map(|status| status.cluster).or(own.cluster);
     let running = own.members.iter().filter(|member| {
         member.role == "node" && member.process.is_some_and(|process| !process.is_stopped())

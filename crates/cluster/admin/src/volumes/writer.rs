@@ -50,6 +50,7 @@ fn wait(
     while !has_ready_writer(control, volume) {
         if !is_served(control, volume, (begun, earlier), &mut heard).unwrap_or(true) {
             let Some(instance) = heard else { return Ok(()) };
+            let instance = engine::instance_name(control, &volume.name, &instance);
             bail!("instance {instance} has exited without becoming the writer; see its log");
         }
         if let Some((instance, problem)) = keeps_exiting(control, volume, &mut daemons) {

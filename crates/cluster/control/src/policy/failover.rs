@@ -16,15 +16,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use registry::{
-    Hold, InstanceHeartbeat, InstanceRole, InstanceState, Order, Problem, ProblemCode, SwitchBegun,
-    SwitchOver,
+    ClusterRecord, Hold, InstanceHeartbeat, InstanceRole, InstanceState, Order, Problem,
+    ProblemCode, SwitchBegun, SwitchOver,
 };
 use types::{Lsn, REPLICA_PROMOTION_BYTES_MAX};
 
 use crate::error::problem;
 use crate::health::heartbeats::{DataPath, Heartbeats, Ordered};
 use crate::policy::fitness::Unmet;
-use crate::policy::holds;
+use crate::policy::{holds, instance_names};
 use crate::store::state::{Change, SwitchRecord, VolumeRecord};
 
 /// A writer that this process has not heard for so long is lost if the nodes have not either. Above the lease after
@@ -66,6 +66,8 @@ pub(crate) struct Scene<'a> {
     pub listened: Duration,
     /// By name, for the instances whose hosts lack something.
     pub unmet: BTreeMap<&'a str, Unmet>,
+    /// Only for the instances' names in refusals.
+    pub cluster: Option<&'a ClusterRecord>,
 }
 
 /// What is to be done about a volume.
@@ -160,6 +162,7 @@ impl<'a> Scene<'a> {
             ordered: heartbeats.ordered(volume.id),
             listened: heartbeats.listened(),
             unmet: BTreeMap::new(),
+            cluster: None,
         }
     }
 
@@ -406,6 +409,7 @@ pub(crate) fn switch(
 ) -> Result<(Change, SwitchBegun), Problem> {
     let (name, epoch) = (&scene.volume.name, scene.volume.epoch);
     let invalid = |message: String| problem(ProblemCode::Invalid, message);
+    let shown = |daemon: &str| instance_names::shown(scene.cluster, daemon).to_owned();
     let writer = scene.volume.writer.as_ref().filter(|_| scene.judge() == Writer::Works);
     let Some(writer) = writer else {
         return Err(invalid(format!(
@@ -425,24 +429,31 @@ pub(crate) fn switch(
         let remedy = match coming {
             Some(seen) => format!(
                 "{} is {}, so retry when `sixfold status` shows it as a ready replica",
-                seen.beat.name, seen.beat.state
+                shown(&seen.beat.name),
+                seen.beat.state
             ),
             None => {
                 "wait for one that is restarting, or add one with `sixfold cluster add-instance`"
                     .to_owned()
             }
         };
-        let message =
-            format!("volume {name} has no replica to promote in place of {writer}; {remedy}");
+        let message = format!(
+            "volume {name} has no replica to promote in place of {}; {remedy}",
+            shown(writer)
+        );
         return Err(problem(ProblemCode::NotFound, message));
     }
     let to = match &wish.target {
         Some(target) if target == writer => {
-            return Err(invalid(format!("{target} is the writer of volume {name} already")));
+            return Err(invalid(format!(
+                "{} is the writer of volume {name} already",
+                shown(target)
+            )));
         }
         Some(target) => replicas().find(|seen| seen.beat.name == *target).ok_or_else(|| {
-            let names: Vec<_> = replicas().map(|seen| seen.beat.name.as_str()).collect();
-            let what = match scene.named(target) {
+            let names: Vec<_> = replicas().map(|seen| shown(&seen.beat.name)).collect();
+            let (seen, target) = (scene.named(target), shown(target));
+            let what = match seen {
                 Some(seen) if seen.is_here() => {
                     format!("{target} is {}, not ready", seen.beat.state)
                 }
@@ -465,7 +476,7 @@ pub(crate) fn switch(
     if let Some(hold) = to.hold.filter(|hold| hold.is_held_up() && holds::is_behind(hold)) {
         return Err(invalid(format!(
             "{} {}; wait for it to catch up, end what holds it up, or choose another replica",
-            to.beat.name,
+            shown(&to.beat.name),
             hold.describe_lag()
         )));
     }
@@ -473,10 +484,11 @@ pub(crate) fn switch(
     let behind = durable.0.saturating_sub(to.replayed().0);
     if behind > REPLICA_PROMOTION_BYTES_MAX {
         return Err(invalid(format!(
-            "{} is {} MB of log behind {writer}; wait for it to catch up (`sixfold status` shows \
+            "{} is {} MB of log behind {}; wait for it to catch up (`sixfold status` shows \
              the lag), or choose another replica",
-            to.beat.name,
-            behind >> 20
+            shown(&to.beat.name),
+            behind >> 20,
+            shown(writer)
         )));
     }
     let to = to.beat.name.clone();
@@ -493,7 +505,7 @@ fn check_fit(scene: &Scene<'_>, replica: &Seen<'_>) -> Result<(), Problem> {
     let message = format!(
         "{} cannot be promoted, because on its host {causes}; install that, choose another \
          replica, or run `sixfold failover --force`",
-        replica.beat.name
+        instance_names::shown(scene.cluster, &replica.beat.name)
     );
     Err(problem(ProblemCode::Invalid, message))
 }

@@ -59,7 +59,15 @@ mod tests {
             hung_up: 0,
             reached: 0,
         };
-        Scene { volume, instances, nodes, ordered: None, listened: LONG, unmet: [].into() }
+        Scene {
+            volume,
+            instances,
+            nodes,
+            ordered: None,
+            listened: LONG,
+            unmet: [].into(),
+            cluster: None,
+        }
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub(crate) mod global;
 pub(crate) mod groups;
 pub(crate) mod holds;
 pub(crate) mod idle_repair;
+mod instance_names;
 pub(crate) mod low_water;
 pub(crate) mod names;
 mod placement;

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use quorum::Quorum;
 use registry::{
-    DbState, InstanceHeartbeat, NODE_SILENT_MS, NodeState, ObservedCluster, Stall, StallCause,
+    ClusterRecord, DbState, InstanceHeartbeat, NODE_SILENT_MS, NodeState, ObservedCluster, Stall,
+    StallCause,
 };
 use types::{COPIES, NodeId, VolumeId};
 
+use crate::policy::instance_names;
 use crate::store::state::{GroupRecord, VolumeRecord, Volumes};
 
 /// A lost quorum must last so long, after the time that it takes to miss a node.
@@ -41,6 +43,7 @@ pub(crate) enum WriterNeed {
 /// One volume at one moment.
 pub(crate) struct Facts<'a> {
     pub volume: &'a VolumeRecord,
+    pub cluster: Option<&'a ClusterRecord>,
     /// The recent heartbeat of the ready writer of its epoch.
     pub writer: Option<&'a InstanceHeartbeat>,
     pub need: WriterNeed,
@@ -126,7 +129,7 @@ pub(crate) fn judge(facts: &Facts<'_>, missing: &[(NodeId, &str)]) -> Verdict {
     if let Some(writer) = facts.writer.filter(|writer| writer.unanswered) {
         let why = format!(
             "the writer {} gets answers from fewer than {} storage nodes, although enough of them are running",
-            writer.name,
+            instance_names::shown(facts.cluster, &writer.name),
             Quorum::Write
         );
         return stopped(StallCause::Partitioned, &why);
@@ -227,7 +230,15 @@ mod tests {
 
     fn facts<'a>(volume: &'a VolumeRecord, writer: Option<&'a InstanceHeartbeat>) -> Facts<'a> {
         let (need, live_bytes) = (WriterNeed::Met, Some(8 << 20));
-        Facts { volume, writer, need, live_bytes, is_suspended: false, exceeds_rpo_limit: false }
+        Facts {
+            volume,
+            cluster: None,
+            writer,
+            need,
+            live_bytes,
+            is_suspended: false,
+            exceeds_rpo_limit: false,
+        }
     }
 
     fn stall(storage: &Storage, facts: &Facts<'_>) -> Option<Stall> {

@@ -246,7 +246,11 @@ impl Service {
                 && inner.clusters.reports.fitness.is_checking(id, runtime::now());
             inner.heartbeats.tick(runtime::now());
             let (decided, may_change) = {
-                let scene = inner.scene(inner.state.volume(id)?);
+                let volume = inner.state.volume(id)?;
+                let scene = Scene {
+                    cluster: inner.clusters.of_volume(&volume.name),
+                    ..inner.scene(volume)
+                };
                 (failover::switch(&scene, wish, *force), scene.is_new())
             };
             if is_checking || decided.is_err() && may_change {

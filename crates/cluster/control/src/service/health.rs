@@ -77,6 +77,7 @@ impl Inner {
         let view = global::of_volume(&self.state, volume.id).map(|record| self.view(record));
         Facts {
             volume,
+            cluster,
             writer: beat
                 .filter(|beat| (beat.volume, beat.epoch, beat.role, beat.state()) == current),
             need: cluster.map_or(WriterNeed::Met, |cluster| {

@@ -165,8 +165,9 @@ fn stopped_jobs(control: &Control) -> Vec<StoppedJob> {
     let instances =
         status.instances.iter().filter(|instance| instance.seen_ms_ago < SEEN_WITHIN_MS);
     let instances = instances.map(|instance| &instance.heartbeat);
-    let instances =
-        instances.filter_map(|beat| Some((format!("instance {}", beat.name), beat.http.clone()?)));
+    let instances = instances.filter_map(|beat| {
+        Some((format!("instance {}", control.instance_name(&beat.name)), beat.http.clone()?))
+    });
     let leader =
         ("the control plane".to_owned(), control.leader.trim_start_matches("http://").to_owned());
     jobs::ask(&nodes.chain(instances).chain([leader]).collect::<Vec<_>>())

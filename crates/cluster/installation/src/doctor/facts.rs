@@ -74,6 +74,14 @@ pub(crate) struct Control {
     pub failed_downloads: Vec<(String, Download)>,
 }
 
+impl Control {
+    /// The name of this daemon's instance, or else the daemon's own.
+    pub fn instance_name<'a>(&'a self, daemon: &'a str) -> &'a str {
+        let mut all = self.clusters.iter().flat_map(|status| &status.cluster.instances);
+        all.find(|instance| instance.process == daemon).map_or(daemon, |instance| &instance.name)
+    }
+}
+
 pub(crate) enum Download {
     Failing {
         node: String,

@@ -77,7 +77,7 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
     AddInstance {
         #[command(flatten)]
         target: Target,
-        /// Instance name [default: the cluster's, with a number].
+        /// Instance name [default: the cluster's, with a number; in a development cluster's `main`, the next local-N].
         #[arg(value_parser = name)]
         instance: Option<String>,
         /// Availability zone [default: the one with the fewest instances of the cluster].

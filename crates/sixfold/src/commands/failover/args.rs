@@ -7,7 +7,7 @@ use crate::cli::VolumeArgs;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sixfold failover                        promote the best replica of the development cluster
-  sixfold failover --target replica-2
+  sixfold failover --target local-3
   sixfold failover orders --control 10.0.0.1:7300
 
 New transactions become read-only and running ones get two seconds to finish. Then sessions are closed and

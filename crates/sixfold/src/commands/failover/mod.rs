@@ -2,7 +2,8 @@
 
 pub(crate) mod args;
 
-use admin::{Switchover, Terminal, instance_name, switch_over_with};
+use admin::{Switchover, Terminal, switch_over_with};
+use engine::instance_name;
 use registry::Client;
 use serde_json::json;
 

@@ -21,7 +21,8 @@ pub(crate) fn run(command: &GlobalCommand) -> anyhow::Result<()> {
         GlobalCommand::RemoveRegion(args) => remove_region(args),
         GlobalCommand::Status(args) => {
             let view = find(args)?.status()?;
-            print_either(args.json, &report::json(&view), || report::text(&view))
+            let is_local = args.cluster.deployment()?.is_none();
+            print_either(args.json, &report::json(&view), || report::text(&view, is_local))
         }
         GlobalCommand::Switchover(args) => {
             let promoted = global::switch_over(&find(&args.of)?, &args.to, &Terminal)?;

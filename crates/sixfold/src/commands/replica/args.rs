@@ -9,7 +9,7 @@ pub(crate) enum ReplicaCommand {
     /// Add a replica to a development cluster; short for `cluster add-instance main`.
     #[command(after_help = "Examples:
   sixfold replica add
-  sixfold replica add replica-7
+  sixfold replica add local-7
 
 A replica copies no data and accepts queries within seconds. In an installation, add one with
 `sixfold cluster add-instance`.")]
@@ -32,7 +32,7 @@ Lag is the time from a commit on the writer until it is visible on the replica; 
 pub(crate) struct AddArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// Replica name, replica-1 to replica-15 [default: the first unused one].
+    /// Replica name, local-2 to local-16 [default: the first unused one].
     pub name: Option<String>,
     /// Return as soon as its process exists.
     #[arg(long)]

@@ -23,8 +23,9 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
         ReplicaCommand::Remove(args) => {
             let layout =
                 development_cluster(&args.dir.dir, is_installed_host(), "remove-instance")?;
+            let name = local::replica_name(&layout, &args.name);
             local::remove_replica(&layout, &args.name)?;
-            print_result(&format!("removed {}", args.name))
+            print_result(&format!("removed {name}"))
         }
         ReplicaCommand::List(args) => {
             let report = look(&args.cluster, &args.volume)?;
@@ -36,7 +37,11 @@ pub(crate) fn run(command: &ReplicaCommand) -> anyhow::Result<()> {
                     let json = json!({ "replicas": replicas });
                     text = serde_json::to_string_pretty(&json).context("plain values")?;
                 }
-                false => print::instances(&mut text, &replicas),
+                false => {
+                    print::instances(&mut text, &replicas);
+                    let notes = replicas.iter().flat_map(print::instance_notes);
+                    text.extend(notes.map(|note| note + "\n"));
+                }
             }
             print_result(text.trim_start())
         }

@@ -1,90 +1,150 @@
-//! `sixfold status`: the cluster as an operator sees it, with parts of it down.
+//! `sixfold status`: whether each cluster is up, safe and backed up, also with parts of it down.
+//!
+//! [`answers`] judges what was observed, and [`mod@print`] lays it out.
 
+mod answers;
 pub(crate) mod args;
 pub(crate) mod print;
 
 use admin::operation::Record;
 use admin::status::{self, NOT_CREATED, Report};
 use anyhow::Context as _;
+use backup::Time;
 use local::Layout;
-use registry::{DbState, ProblemCode};
+use registry::{Client, DbState, ObservedCluster, ProblemCode};
 
+use self::answers::Facts;
 use self::args::StatusArgs;
-use crate::cli::ClusterArgs;
+use crate::cli::{ClusterArgs, delegated};
 use crate::output::print_result;
 
 /// The status of a volume.
 pub(crate) fn look(cluster: &ClusterArgs, volume: &str) -> anyhow::Result<Report> {
+    look_at_each(cluster, &[volume])?.pop().context("there is a report for each volume")
+}
+
+fn look_at_each(cluster: &ClusterArgs, volumes: &[&str]) -> anyhow::Result<Vec<Report>> {
     match cluster.deployment()? {
-        Some(address) => status::of_deployment(&registry::Client::new(&address), volume),
+        Some(address) => status::of_each_volume(&Client::new(&address), volumes),
         None => {
             let layout = Layout::new(&cluster.dir.dir)?;
-            let saved = layout.require()?;
-            Ok(status::of_supervised(&local::describe(&layout, &saved), volume))
+            let own = local::describe(&layout, &layout.require()?);
+            Ok(volumes.iter().map(|volume| status::of_supervised(&own, volume)).collect())
         }
     }
 }
 
 /// The volume's part in a global database, if it has one.
-fn region(control: &registry::Client, report: &Report) -> Option<String> {
+fn region(control: &Client, report: &Report) -> Option<String> {
     let id = report.volume.id.as_ref()?.parse().ok()?;
     super::global::report::summary(&control.global_of(id, None).ok()??)
 }
 
 /// Says so if the instances are down on purpose.
-pub(crate) fn stopped(control: &registry::Client, name: &str) -> Option<String> {
+pub(crate) fn stopped(control: &Client, name: &str) -> Option<String> {
     let state = control.observe_cluster(name).ok()?.state;
     let is_at_rest = matches!(state, DbState::Stopping | DbState::Stopped | DbState::Paused);
     is_at_rest.then(|| format!("cluster {name} is {}", state.as_str()))
 }
 
-/// Says so if nothing has this name, as after a typing mistake or a rename.
-fn unknown(control: &registry::Client, name: &str) -> Option<String> {
-    let is_unknown = control.observe_cluster(name).err()?.code() == Some(ProblemCode::NotFound);
-    is_unknown.then(|| format!("there is no cluster or volume {name}; see `sixfold cluster list`"))
+/// Whether nothing has this name, as after a typing mistake or a rename.
+fn is_unknown(control: &Client, report: &Report) -> bool {
+    let is_not_found = |error: registry::Error| error.code() == Some(ProblemCode::NotFound);
+    report.volume.state == NOT_CREATED
+        && control.observe_cluster(&report.volume.name).is_err_and(is_not_found)
 }
 
 /// A line for each unfinished operation.
-fn operations(control: &registry::Client, name: &str) -> Vec<String> {
+fn operations(control: &Client, name: &str) -> Vec<String> {
     let all = Record::of(control, name).unwrap_or_default();
     all.iter().map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
 }
 
-/// What the control plane, if it has answered, knows about the name.
-fn cluster_notes(control: &registry::Client, report: &Report) -> Vec<String> {
-    let name = &report.volume.name;
-    if report.volume.id.is_some() {
-        return stopped(control, name).into_iter().chain(operations(control, name)).collect();
-    }
-    if report.volume.state != NOT_CREATED {
-        return Vec::new();
-    }
-    match operations(control, name) {
-        none if none.is_empty() => unknown(control, name).into_iter().collect(),
-        unfinished => unfinished,
-    }
-}
-
-/// Prints the status.
-pub(crate) fn run(StatusArgs { of: args, page }: &StatusArgs) -> anyhow::Result<()> {
-    let mut report = look(&args.cluster, &args.volume)?;
-    let control = registry::Client::new(&args.cluster.control_address()?);
-    let files = status::lazy_restore(&control, &report);
+/// Adds what needs further requests. Returns a note if the volume still depends on a backup.
+fn complete(control: &Client, report: &mut Report) -> Option<String> {
+    let files = status::lazy_restore(control, report);
     report.volume.remote_objects = files.as_ref().map(|files| files.remote_objects);
     let id = report.volume.id.as_ref().and_then(|id| id.parse().ok());
-    report.volume.activation = id.and_then(|id| admin::volumes::activation(&control, id));
-    if crate::cli::delegated::scope().is_some() {
+    report.volume.activation = id.and_then(|id| admin::volumes::activation(control, id));
+    if delegated::scope().is_some() {
         let is_own = |name: &String| report.instances.iter().any(|instance| instance.name == *name);
         report.processes.retain(|process| process.role != "compute" || is_own(&process.name));
     }
-    page.select(&mut report.groups, |group| group.id)?;
-    let text = if args.json {
-        serde_json::to_string_pretty(&report).context("a report is plain values")?
-    } else {
-        let dependency = files.and_then(|files| files.dependency());
-        let notes = dependency.into_iter().chain(region(&control, &report));
-        let notes = notes.chain(cluster_notes(&control, &report));
-        notes.fold(print::text(&report, page), |text, line| format!("{text}\n{line}"))
+    files.and_then(|files| files.dependency())
+}
+
+/// The clusters that the caller may see, after the default volume if there is one.
+fn all_names<'a>(
+    control: &Client,
+    clusters: &'a [ObservedCluster],
+    default: &'a str,
+) -> Vec<&'a str> {
+    let is_visible = |status: &&ObservedCluster| {
+        delegated::scope().is_none_or(|scope| scope.covers_cluster(&status.cluster))
     };
-    print_result(&text)
+    let mut names: Vec<&str> =
+        clusters.iter().filter(is_visible).map(|status| status.cluster.name.as_str()).collect();
+    let has_default = names.is_empty()
+        || names.contains(&default)
+        || control.volumes_in_brief().is_ok_and(|all| all.iter().any(|of| of.name == default));
+    names.retain(|name| *name != default);
+    has_default.then_some(default).into_iter().chain(names).collect()
+}
+
+/// Prints the status.
+pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow::Result<()> {
+    let mut reports = vec![look(&args.cluster, &args.volume)?];
+    let control = Client::new(&args.cluster.control_address()?);
+    if args.json {
+        let mut report = reports.remove(0);
+        complete(&control, &mut report);
+        page.select(&mut report.groups, |group| group.id)?;
+        let json = serde_json::to_string_pretty(&report).context("a report is plain values")?;
+        return print_result(&json);
+    }
+    // Each request to a control plane that is down would wait for an election.
+    let answers = reports[0].volume.id.is_some() || reports[0].volume.state == NOT_CREATED;
+    let health = answers.then(|| control.health().ok()).flatten();
+    let backup = answers.then(|| control.backup().ok()).flatten();
+    let clusters = answers.then(|| control.observe_clusters().ok()).flatten().unwrap_or_default();
+    let is_detailed = *detail || page.is_given();
+    if args.volume.given().is_none() && !is_detailed {
+        let names = all_names(&control, &clusters, &args.volume);
+        if names != [&*args.volume] {
+            reports = look_at_each(&args.cluster, &names)?;
+        }
+    }
+    let (backup_is_off, is_local) =
+        (args.cluster.backup_is_off(), args.cluster.deployment()?.is_none());
+    let mut parts = Vec::new();
+    for mut report in reports {
+        let name = report.volume.name.clone();
+        let unfinished = if answers { operations(&control, &name) } else { Vec::new() };
+        if unfinished.is_empty() && is_unknown(&control, &report) {
+            parts.push(format!(
+                "there is no cluster or volume {name}; see `sixfold cluster list`\n"
+            ));
+            if !is_detailed {
+                continue;
+            }
+        } else {
+            let dependency = complete(&control, &mut report);
+            let notes = dependency.into_iter().chain(region(&control, &report)).chain(unfinished);
+            let facts = Facts {
+                report: &report,
+                cluster: clusters.iter().find(|status| status.cluster.name == name),
+                health: health.as_ref(),
+                backup: backup.as_ref(),
+                backup_is_off: &backup_is_off,
+                is_local,
+                now: Time::now(),
+            };
+            parts.push(print::overview(&facts, notes.collect()));
+        }
+        if is_detailed {
+            page.select(&mut report.groups, |group| group.id)?;
+            parts.push(print::details(&report, page));
+        }
+    }
+    print_result(&parts.join("\n"))
 }

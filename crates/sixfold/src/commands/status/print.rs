@@ -1,18 +1,73 @@
-//! The status for people: short tables, aligned.
+//! The status for people: an overview of each cluster, and tables of the details.
 
 use std::collections::BTreeMap;
 
 use admin::status::{GroupMember, Instance, Report};
-use registry::{InstanceFitness, NodeState};
+use registry::{DbState, InstanceFitness, NodeState};
 
+use super::answers::{ASK_DOCTOR, Facts};
 use crate::cli::groups::{GroupPage, LISTED_MAX};
 use crate::output::{row, table};
 
 /// A replica that is less behind has no hold to speak of.
 const HOLD_SHOWN_MS: u64 = 2_000;
 
-/// The report as text.
-pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
+/// Whether the cluster is up, safe and backed up; then its endpoints, its instances and what else needs attention.
+pub(super) fn overview(facts: &Facts<'_>, further_notes: Vec<String>) -> String {
+    let Report { volume, endpoints, instances, processes, .. } = facts.report;
+    let addresses = [("writer", &endpoints.writer), ("reader", &endpoints.reader)];
+    let addresses =
+        addresses.iter().filter_map(|(name, at)| Some(format!("{name} {}", at.as_ref()?)));
+    let addresses = addresses.collect::<Vec<_>>().join(", ");
+    let describe = |instance: &Instance| {
+        // Only the control plane knows the roles.
+        let role = volume.id.as_ref().map(|_| format!("{}, ", instance.role));
+        let lag =
+            instance.lag_ms.filter(|_| instance.state == "ready" && instance.role != "writer");
+        let lag = lag.map(|lag| format!(", {lag} ms behind"));
+        let (role, lag) = (role.unwrap_or_default(), lag.unwrap_or_default());
+        let name = name_of(instance);
+        let mut known = facts.cluster.iter().flat_map(|status| &status.instances);
+        let state = match known.find(|known| known.name == name).map(|known| known.state) {
+            Some(state @ (DbState::Stopped | DbState::Paused)) => state.as_str(),
+            _ => &instance.state,
+        };
+        format!("{name} ({role}{state}{lag})")
+    };
+    // The answers have named the storage nodes.
+    let services = processes.iter().filter(|line| !["node", "compute"].contains(&&*line.role));
+    let stopped = services.filter(|line| line.state != "running");
+    let mut notes: Vec<_> =
+        stopped.map(|line| format!("{} is {}", line.name, line.state)).collect();
+    notes.extend(instances.iter().flat_map(instance_notes));
+    let activation = volume.activation.as_ref();
+    notes.extend(activation.and_then(|known| admin::volumes::notice(known, &volume.name)));
+    notes.extend(further_notes);
+
+    let mut answers = [facts.up(), facts.safe(), facts.backed_up()];
+    let next = answers.iter().flatten().find(|line| *line == ASK_DOCTOR).cloned();
+    answers.iter_mut().for_each(|lines| lines.retain(|line| line != ASK_DOCTOR));
+    let [up, safe, backed_up] = answers;
+    let is_bare = facts.cluster.is_none() && facts.health.is_some();
+    let mut out = format!("{} {}\n", if is_bare { "volume" } else { "cluster" }, volume.name);
+    for (label, lines) in [
+        ("up:", up),
+        ("safe:", safe),
+        ("backed up:", backed_up),
+        ("endpoints:", vec![addresses]),
+        ("instances:", instances.iter().map(describe).collect()),
+        ("notes:", notes),
+        ("next:", Vec::from_iter(next)),
+    ] {
+        for (index, line) in lines.iter().flat_map(|text| text.lines()).enumerate() {
+            out.push_str(&format!("  {:12}{line}\n", if index == 0 { label } else { "" }));
+        }
+    }
+    out
+}
+
+/// The volume's log positions, the processes, the copies and the instances.
+pub(super) fn details(report: &Report, page: &GroupPage) -> String {
     let mut out = String::new();
     let volume = &report.volume;
     let number = |n: Option<u64>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
@@ -28,13 +83,6 @@ pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
         lsn(&volume.low_water_mark),
     );
     out.push_str(&line);
-    out.extend(volume.problem.iter().map(|problem| format!("{problem}\n")));
-    let inactive =
-        volume.activation.as_ref().and_then(|known| admin::volumes::notice(known, &volume.name));
-    out.extend(inactive.map(|notice| notice + "\n"));
-    if let (Some(writer), Some(reader)) = (&report.endpoints.writer, &report.endpoints.reader) {
-        out.push_str(&format!("writer endpoint {writer}, reader endpoint {reader}\n"));
-    }
     let mut rows = vec![row(["process", "role", "az", "pid", "address", "state"])];
     rows.extend(report.processes.iter().map(|p| {
         let az = p.az.as_deref().unwrap_or("-");
@@ -57,6 +105,11 @@ pub(crate) fn text(report: &Report, page: &GroupPage) -> String {
         lines.iter_mut().for_each(|line| "?".clone_into(&mut line.role));
     }
     instances(&mut out, &lines);
+    let renamed = lines.iter().filter(|instance| name_of(instance) != instance.name);
+    let renamed: Vec<_> = renamed.map(|of| format!("{} is `{}`", name_of(of), of.name)).collect();
+    if !renamed.is_empty() {
+        out.push_str(&format!("in metrics, JSON and SQL, {}\n", renamed.join(", ")));
+    }
     out
 }
 
@@ -138,30 +191,27 @@ pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
         row([name_of(i), &i.role, &i.endpoint, &pid, &daemon, replayed, &lag, cache, &i.state])
     }));
     table(out, &rows);
-    let renamed = instances.iter().filter(|instance| name_of(instance) != instance.name);
-    let renamed: Vec<_> = renamed.map(|of| format!("{} is `{}`", name_of(of), of.name)).collect();
-    if !renamed.is_empty() {
-        out.push_str(&format!("in logs, metrics and SQL, {}\n", renamed.join(", ")));
-    }
-    for instance @ Instance { hold, waiting_for, fitness, .. } in instances {
-        let name = name_of(instance);
-        if let Some(found) = fitness {
-            let verdict = if found.is_unfit { "is unfit" } else { "cannot serve everything" };
-            let causes = InstanceFitness::summarize(&found.causes);
-            out.extend(causes.map(|causes| format!("{name} {verdict}: {causes}\n")));
-            out.extend(found.older_release.iter().map(|note| format!("{name}: {note}\n")));
-        }
-        if let Some(hold) = hold.as_ref().filter(|hold| hold.behind_ms >= HOLD_SHOWN_MS) {
-            out.push_str(&format!("{name} {}; {}\n", hold.describe_lag(), hold.describe_cost()));
-        }
-        if let Some(obstacle) = waiting_for {
-            let (reason, remedy) = (&obstacle.reason, &obstacle.remedy);
-            out.push_str(&format!("{name} is still starting: {reason}; {remedy}\n"));
-        }
-    }
 }
 
-fn name_of(instance: &Instance) -> &str {
+/// What keeps an instance from serving as it should.
+pub(crate) fn instance_notes(instance: &Instance) -> Vec<String> {
+    let (name, mut notes) = (name_of(instance), Vec::new());
+    if let Some(found) = &instance.fitness {
+        let verdict = if found.is_unfit { "is unfit" } else { "cannot serve everything" };
+        let causes = InstanceFitness::summarize(&found.causes);
+        notes.extend(causes.map(|causes| format!("{name} {verdict}: {causes}")));
+        notes.extend(found.older_release.iter().map(|note| format!("{name}: {note}")));
+    }
+    if let Some(hold) = instance.hold.as_ref().filter(|hold| hold.behind_ms >= HOLD_SHOWN_MS) {
+        notes.push(format!("{name} {}; {}", hold.describe_lag(), hold.describe_cost()));
+    }
+    if let Some(obstacle) = &instance.waiting_for {
+        notes.push(format!("{name} is still starting: {}; {}", obstacle.reason, obstacle.remedy));
+    }
+    notes
+}
+
+pub(super) fn name_of(instance: &Instance) -> &str {
     instance.instance_name.as_ref().unwrap_or(&instance.name)
 }
 

@@ -22,8 +22,9 @@ use args::{CreateArgs, NameArgs, ShowArgs, VolumeCommand};
 pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::List(args) => {
-            let all = volumes::list(&client(&args)?)?;
-            print_either(args.json, &json!({ "volumes": all }), || print::list(&all))
+            let control = client(&args)?;
+            let all = volumes::list(&control)?;
+            print_either(args.json, &json!({ "volumes": all }), || print::list(&control, &all))
         }
         VolumeCommand::Show(ShowArgs { of, page }) => {
             show(&client(&of.to)?, &of.to, &of.name, &page)
@@ -110,7 +111,7 @@ fn show(control: &Client, args: &ListArgs, name: &str, page: &GroupPage) -> anyh
             size::format(most)
         ));
     }
-    let heading = print::heading(&volume);
+    let heading = print::heading(control, &volume);
     page.select(&mut volume.groups, |group| group.id)?;
     let text = || heading + &print::groups(&volume.groups, page);
     print_either(args.json, &json!({ "volume": volume }), text)

@@ -4,19 +4,23 @@ use std::collections::BTreeMap;
 
 use admin::volumes::{Files, Group, Volume, notice};
 use input::size;
+use registry::Client;
 
 use crate::cli::groups::GroupPage;
 use crate::output::{row, table};
 
 /// Volumes, a line each.
-pub(super) fn list(volumes: &[Volume]) -> String {
+pub(super) fn list(control: &Client, volumes: &[Volume]) -> String {
+    let clusters = control.observe_clusters().unwrap_or_default();
+    let instances = clusters.iter().flat_map(|status| &status.cluster.instances);
+    let names: BTreeMap<_, _> = instances.map(|record| (&record.process, &record.name)).collect();
     let mut rows =
         vec![row(["volume", "state", "writer", "groups", "live", "files", "log", "limit"])];
     rows.extend(volumes.iter().map(|v| {
         row([
             &v.name,
             &v.state,
-            v.writer.as_deref().unwrap_or("-"),
+            v.writer.as_ref().map_or("-", |daemon| names.get(daemon).copied().unwrap_or(daemon)),
             &v.groups.len().to_string(),
             &optional(v.live_bytes),
             &size::format(v.file_bytes),
@@ -32,8 +36,8 @@ pub(super) fn list(volumes: &[Volume]) -> String {
 }
 
 /// One volume, without its groups.
-pub(super) fn heading(volume: &Volume) -> String {
-    let mut out = list(std::slice::from_ref(volume));
+pub(super) fn heading(control: &Client, volume: &Volume) -> String {
+    let mut out = list(control, std::slice::from_ref(volume));
     let line = format!(
         "\n{}, id {}, epoch {}, timeline {}, geometry epoch {}, group size {}\n",
         volume.engine,

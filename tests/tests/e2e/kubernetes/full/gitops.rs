@@ -167,7 +167,7 @@ fn replaces_a_disk(nodes: &Nodes) -> Result<()> {
     nodes.sh("kubectl -n sixfold delete {pvc/data-,pod/}sixfold-storage-a-0")?;
     eventually(|| nodes.sh("kubectl -n sixfold get pod/sixfold-storage-a-0 | grep ' 1/1 '"))?;
     let state = nodes.sh(&format!(
-        r#"{SIXFOLD} status --volume default--old | awk '$1 == 0 && $2 == "a0" {{print $NF}}'"#
+        r#"{SIXFOLD} status --detail --volume default--old | awk '$1 == 0 && $2 == "a0" {{print $NF}}'"#
     ))?;
     ensure!(state == "healthy", "the pod is ready, and its copy is {state}");
     nodes.apply("Cluster", "old", databases::OLD)?;

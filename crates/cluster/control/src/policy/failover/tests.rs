@@ -96,7 +96,15 @@ impl World {
             ("like-writer", unmet(&[Need { writer_lacks: true, ..library() }])),
             ("_older", unmet(&[release()])),
         ];
-        Scene { volume: &self.volume, instances, nodes, ordered, listened, unmet: unmet.into() }
+        Scene {
+            volume: &self.volume,
+            instances,
+            nodes,
+            ordered,
+            listened,
+            unmet: unmet.into(),
+            cluster: None,
+        }
     }
 
     /// `name takes over`, `name retires`, `wish dropped`, or `-`.

@@ -27,8 +27,8 @@ pub(crate) fn fitness(facts: &Facts, findings: &mut Findings) {
         } else {
             (Level::Warning, "cannot serve everything in its databases", INSTALL)
         };
-        let message =
-            format!("instance {} of volume {} {effect}: {causes}", found.name, volume.name);
+        let name = control.instance_name(&found.name);
+        let message = format!("instance {name} of volume {} {effect}: {causes}", volume.name);
         findings.problem(level, message, remedy);
     }
     findings.otherwise("no instance lacks a locale or a library that its databases need");

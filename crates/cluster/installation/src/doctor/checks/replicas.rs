@@ -22,7 +22,7 @@ pub(crate) fn replicas(facts: &Facts, findings: &mut Findings) {
         let Some(volume) = survey.status.volumes.iter().find(|known| known.id == *volume) else {
             continue;
         };
-        let replica = format!("replica {name} of volume {}", volume.name);
+        let replica = format!("replica {} of volume {}", control.instance_name(name), volume.name);
         if let Some(obstacle) = &report.obstacle {
             let message = format!("{replica} is still starting: {}", obstacle.reason);
             findings.problem(Level::Warning, message, &obstacle.remedy);
