@@ -68,9 +68,16 @@ impl Ours {
             .collect())
     }
 
+    /// On a busy machine, the status can show no ready writer for a moment.
     fn writer(&self) -> Result<String> {
-        let writers = self.ready("writer")?;
-        Ok(writers.first().and_then(|one| one["name"].as_str()).context("no writer")?.to_owned())
+        until(|| {
+            let writers = self.ready("writer")?;
+            Ok(writers
+                .first()
+                .and_then(|one| one["name"].as_str())
+                .context("no writer")?
+                .to_owned())
+        })
     }
 
     fn wait_for_replicas(&self) -> Result<()> {
