@@ -170,10 +170,14 @@ impl Facts<'_> {
         let writes = margin(&|copy| self.takes_writes(copy), quorum::can_write);
         match (writes, margin(&is_complete, quorum::can_recover)) {
             (Some(writes), Some(data)) => {
-                format!("writes survive the loss of {writes}, and committed data that of {data}")
+                format!(
+                    "writes survive the loss of {writes}\ncommitted data survives the loss of {data}"
+                )
             }
             (None, Some(data)) => {
-                format!("writes survive no further loss; committed data survives that of {data}")
+                format!(
+                    "writes survive no further loss\ncommitted data survives the loss of {data}"
+                )
             }
             (_, None) => "committed data may not survive another loss".to_owned(),
         }
@@ -343,19 +347,19 @@ mod tests {
                 &[][..],
                 "yes, local-1 takes writes",
                 "yes, 6 of 6 copies in 3 zones",
-                "writes survive the loss of 2 copies or a zone, and committed data that of 3 copies",
+                "writes survive the loss of 2 copies or a zone\ncommitted data survives the loss of 3 copies",
             ),
             (
                 &[("c1", "hydrating", "running")],
                 "yes",
                 "degraded, 5 of 6 copies work: c1 is being rebuilt",
-                "writes survive the loss of 1 copy, and committed data that of 2 copies or a zone",
+                "writes survive the loss of 1 copy\ncommitted data survives the loss of 2 copies or a zone",
             ),
             (
                 &[("c1 c2", "down", "down")],
                 "yes",
                 "degraded, 4 of 6 copies work: c1, c2 are down",
-                "writes survive no further loss; committed data survives that of 1 copy",
+                "writes survive no further loss\ncommitted data survives the loss of 1 copy",
             ),
             (
                 &[("c1 c2", "down", "down"), ("b2", "healthy", "full")],
