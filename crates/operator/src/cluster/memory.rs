@@ -10,6 +10,17 @@ use crate::api::{Condition, invalid};
 
 /// For the daemon, the server's own processes and a few sessions.
 const OVERHEAD_BYTES: u64 = 192 << 20;
+/// What a MySQL server takes beyond that, mostly for its performance schema and its log buffer.
+const MYSQL_SERVER_BYTES: u64 = 384 << 20;
+
+fn overhead_bytes(spec: &Spec, engine: &EngineVersion) -> u64 {
+    if !engine.profile().needs_version {
+        return OVERHEAD_BYTES;
+    }
+    // A replica runs two servers while it moves.
+    let servers = if spec.instances > 1 { 2 } else { 1 };
+    OVERHEAD_BYTES + servers * MYSQL_SERVER_BYTES
+}
 
 pub fn check(spec: &Spec, engine: &EngineVersion) -> Result<(), Condition> {
     let Some(limit) = spec.memory_limit()? else { return Ok(()) };
@@ -19,7 +30,12 @@ pub fn check(spec: &Spec, engine: &EngineVersion) -> Result<(), Condition> {
         defaults.map(|(name, formula)| (name.to_string(), formula.to_string())),
     );
     common.extend(spec.parameters()?);
-    let fit = |all: &Parameters| fits(all, engine, size.unwrap_or(Size::SMALLEST), limit);
+    let overhead = overhead_bytes(spec, engine);
+    if overhead > limit {
+        let why = format!("{engine} needs {} beside its buffer pool", size::format(overhead));
+        return Err(invalid("resources.limits.memory", why));
+    }
+    let fit = |all: &Parameters| fits(all, engine, size.unwrap_or(Size::SMALLEST), overhead, limit);
     fit(&common).map_err(|why| invalid("parameters", why))?;
     for (number, own) in spec.instance_parameters()? {
         fit(&common.clone().into_iter().chain(own).collect())
@@ -28,7 +44,13 @@ pub fn check(spec: &Spec, engine: &EngineVersion) -> Result<(), Condition> {
     Ok(())
 }
 
-fn fits(all: &Parameters, engine: &EngineVersion, class: Size, limit: u64) -> Result<(), String> {
+fn fits(
+    all: &Parameters,
+    engine: &EngineVersion,
+    class: Size,
+    overhead: u64,
+    limit: u64,
+) -> Result<(), String> {
     // The server's own check explains a value that is no size.
     let need = |&(name, unit): &(&'static str, u64)| {
         let value = class.resolve(all.get(name)?, engine.default_port()).ok()?;
@@ -42,13 +64,13 @@ fn fits(all: &Parameters, engine: &EngineVersion, class: Size, limit: u64) -> Re
     let shared = Vec::from_iter(engine.profile().shared_memory.iter().filter_map(need));
     // A statement seldom takes all that it may, so only a value above the whole limit is refused.
     let mut statements = engine.profile().statement_memory.iter().filter_map(need);
-    let total = shared.iter().fold(OVERHEAD_BYTES, |sum, (_, bytes)| sum.saturating_add(*bytes));
+    let total = shared.iter().fold(overhead, |sum, (_, bytes)| sum.saturating_add(*bytes));
     let shown = |(name, bytes): &(&str, u64)| format!("{name} ({})", size::format(*bytes));
     let excess = if total > limit {
         Some(format!(
             "{} and the processes themselves ({})",
             Vec::from_iter(shared.iter().map(shown)).join(", "),
-            size::format(OVERHEAD_BYTES)
+            size::format(overhead)
         ))
     } else {
         statements.find(|(_, bytes)| *bytes > limit).as_ref().map(shown)

@@ -27,6 +27,7 @@ use super::origin::{self, Origin};
 use super::pods::Template;
 use super::source::{self, LastRefusal};
 use super::spec::{self, FROM_BACKUP, Source, Spec};
+use super::status::STORAGE_FIRST;
 use super::upgrade::{self, Upgrader};
 use super::{memory, schedules};
 use crate::api::{Condition, Kind, Object, ObjectExt as _, invalid, refusal, waiting};
@@ -262,7 +263,14 @@ impl Owner {
                     refusal("DataMissing", advice)
                 );
                 self.fill(objects, resource, source.as_ref())?;
-                spec.choose_engine(&installed_engines(&control)?)?
+                let engine = spec.choose_engine(&installed_engines(&control)?)?;
+                // Instances still get the earlier image, to which the user may not have added MySQL.
+                ensure!(
+                    !engine.profile().needs_version
+                        || self.context.image() == self.context.config.image,
+                    waiting("Progressing", STORAGE_FIRST)
+                );
+                engine
             }
         };
         let origin = origin::read(&control, &self.name)?.map(|origin| origin.source);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use registry::declarations::{Database, Role};
 use registry::sizes::Size;
-use registry::{EngineVersion, Parameters};
+use registry::{EngineProfile, EngineVersion, Parameters};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -222,10 +222,26 @@ impl Spec {
                 && (self.version.is_some() || !engine.profile().needs_version)
                 && (self.engine.is_some() || admin::engines::of(engine).is_default())
         };
-        installed.iter().rfind(fits).cloned().ok_or_else(|| {
-            let names = Vec::from_iter(installed.iter().map(ToString::to_string)).join(", ");
-            invalid("version", format!("the image has only {names}; leave the version out, or build an image that has it"))
-        })
+        installed.iter().rfind(fits).cloned().ok_or_else(|| self.explain_missing_engine(installed))
+    }
+
+    /// A spec that asks for MySQL is never advised to leave the version out, which would give MariaDB.
+    fn explain_missing_engine(&self, installed: &[EngineVersion]) -> Condition {
+        let title =
+            |engine: &EngineVersion| format!("{} {}", engine.profile().server, engine.version);
+        let version = self.version().ok().flatten().unwrap_or_default();
+        let mysql = EngineVersion::new(EngineProfile::MYSQL.name, &version);
+        if mysql.profile().needs_version && self.engine.is_none() {
+            return invalid("engine", format!("set it to mysql for {}", title(&mysql)));
+        }
+        if mysql.profile().needs_version && self.accepts(&mysql) {
+            let advice =
+                "add it with deploy/kubernetes/Containerfile.mysql, and give the chart that image";
+            return invalid("version", format!("the image lacks {}; {advice}", title(&mysql)));
+        }
+        let names = Vec::from_iter(installed.iter().map(title)).join(", ");
+        let advice = "leave the version out, or build an image that has it";
+        invalid("version", format!("the image has only {names}; {advice}"))
     }
 
     pub fn parameters(&self) -> Result<Parameters, Condition> {

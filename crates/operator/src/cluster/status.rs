@@ -17,6 +17,8 @@ use crate::context::Context;
 use crate::names::{COMPONENT, RECORD};
 
 pub const UP_TO_DATE: &str = "UpToDate";
+pub const STORAGE_FIRST: &str =
+    "storage gets the new image first; `sixfold node wait` names any node that holds it up";
 const CONNECT_WITHIN: Duration = Duration::from_millis(300);
 
 pub struct Observed<'a> {
@@ -217,10 +219,7 @@ impl Observed<'_> {
         let members = || self.instances.iter().map(Instance::member);
         let blocked_logins = admin::pooler::blocked_logins(&status.cluster);
         let pending = [
-            (
-                self.context.image() != self.context.config.image,
-                "storage gets the new image first; `sixfold node wait` names any node that holds it up",
-            ),
+            (self.context.image() != self.context.config.image, STORAGE_FIRST),
             (members().any(|member| member.is_outdated), "pods are being replaced"),
             (
                 members().any(|member| member.needs_reboot),

@@ -46,6 +46,12 @@ pub fn target(
         mismatch("name that, or leave the fields out")
     );
     ensure!(
+        !engine.profile().needs_version && !wanted.profile().needs_version,
+        mismatch(
+            "MySQL cannot be upgraded, so name that version, and import the data into a new cluster"
+        )
+    );
+    ensure!(
         installed_engines(control)?.contains(&wanted),
         mismatch(&format!("an upgrade needs an image that also has {wanted}"))
     );

@@ -115,6 +115,7 @@ fn refuses(site: &mut WithoutNodes) -> Result<()> {
     site.sh("kubectl create secret generic bad-app --from-literal password=mine")?;
     for (spec, text) in [
         ("version: 9", "spec.version: the image has only"),
+        ("version: 8.4", "spec.engine: set it to mysql"),
         ("parameters: {work_mem: plenty}", "work_mem"),
         ("parameters: {work_mem: [1]}", "spec.parameters.work_mem: expected"),
         ("parameters: {config-file: /dev/null}", "`config-file` is not the name"),
