@@ -191,6 +191,15 @@ impl Nodes {
 
     /// The same with other programs. The image also gets PostgreSQL 16 if `make` has installed that, to upgrade from.
     pub fn load_from(&self, binaries: &Path, tag: &str) -> Result<()> {
+        self.build_and_load(binaries, tag, &[])
+    }
+
+    /// The image under test with these series of MySQL, which `make` has installed in `/opt/sixfold`.
+    pub fn load_with_mysql(&self, tag: &str, series: &[&str]) -> Result<()> {
+        self.build_and_load(&self.binaries, tag, series)
+    }
+
+    fn build_and_load(&self, binaries: &Path, tag: &str, mysql_series: &[&str]) -> Result<()> {
         self.sh(r#"mkdir -p "$DIR/extra/opt/sixfold"; ! [ -d /opt/sixfold/pg16 ] || cp -au /opt/sixfold/pg16 "$DIR/extra/opt/sixfold""#)?;
         let archive = format!("{}/image.tar", self.dir.path().display());
         let files =
@@ -199,6 +208,7 @@ impl Nodes {
         output(
             build
                 .env("EXTRA", self.dir.path().join("extra"))
+                .env("WITH_MYSQL", mysql_series.join(" "))
                 .args([&archive, &format!("localhost/sixfold:{tag}")])
                 .args(files.map(|name| binaries.join(name))),
         )?;

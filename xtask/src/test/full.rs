@@ -39,6 +39,7 @@ const SUITES: &[&str] = &[
     "make test-kubernetes ARGS=helm",
     "make test-kubernetes ARGS=gitops",
     "make test-kubernetes ARGS=fleet",
+    "make test-kubernetes ARGS=mysql",
     "make test-large",
     "make test-mariadb",
     "make test-mysql",

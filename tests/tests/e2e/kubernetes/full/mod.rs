@@ -4,6 +4,7 @@ mod databases;
 mod fleet;
 mod gitops;
 mod helm;
+mod mysql;
 mod observers;
 
 use anyhow::{Context as _, Result};
