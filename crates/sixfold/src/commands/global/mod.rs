@@ -151,7 +151,8 @@ fn print_promoted(
         "lost_slots": lost_slots, "subscriptions_to_check": subscriptions,
     });
     let text = match writer {
-        Some(writer) => {
+        Some(daemon) => {
+            let writer = report::writer_name(daemon, args.cluster.deployment()?.is_none());
             format!("{to} is the primary of {name}; {writer} takes writes (term {term}, {ms} ms)")
         }
         None => format!(

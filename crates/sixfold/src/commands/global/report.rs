@@ -11,9 +11,11 @@ pub(super) fn json(view: &GlobalView) -> Value {
 }
 
 /// A region reports only its writer's daemon, from which the instance's name follows if the cluster `is_local`.
+pub(super) fn writer_name(daemon: &str, is_local: bool) -> String {
+    local_names::of_daemon(daemon).filter(|_| is_local).unwrap_or_else(|| daemon.to_owned())
+}
+
 pub(super) fn text(view: &GlobalView, is_local: bool) -> String {
-    let shown =
-        |daemon: String| local_names::of_daemon(&daemon).filter(|_| is_local).unwrap_or(daemon);
     let Report { name, primary, term, rpo_limit_ms, regions, .. } = Report::new(view);
     let limit = rpo_limit_ms.map_or_else(|| "off".to_owned(), format_ms);
     let mut out =
@@ -31,7 +33,12 @@ pub(super) fn text(view: &GlobalView, is_local: bool) -> String {
             &or_dash(region.durable_lsn),
             &or_dash(region.lag_ms.map(format_ms)),
             &or_dash(region.rpo_ms.map(format_ms)),
-            &or_dash(region.writer.filter(|writer| writer.ready).map(|writer| shown(writer.name))),
+            &or_dash(
+                region
+                    .writer
+                    .filter(|writer| writer.ready)
+                    .map(|writer| writer_name(&writer.name, is_local)),
+            ),
             &region.replicas.to_string(),
         ]));
         let copied = region.seeded_bytes.map(|bytes| format!("{} MB copied so far", bytes >> 20));

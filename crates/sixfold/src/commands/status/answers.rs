@@ -10,7 +10,7 @@ use quorum::Quorum;
 use registry::{ArchiverStatus, BackupState, DbState, Health, NodeState, ObservedCluster};
 use types::COPIES;
 
-use super::print::name_of;
+use super::print::{is_ready, name_of};
 
 /// A backup that keeps up is far more recent. The alert `SixfoldBackupLagging` has the same limit.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ impl Facts<'_> {
             let is_limited = self.cluster.is_some_and(|of| of.state == DbState::StorageFull);
             return answer(if is_limited { "partly" } else { "no" }, problem, &[ASK_DOCTOR]);
         }
-        let ready: Vec<&Instance> = instances.iter().filter(|one| one.state == "ready").collect();
+        let ready: Vec<&Instance> = instances.iter().filter(|one| is_ready(one)).collect();
         let is_secondary = self.cluster.is_some_and(|of| of.cluster.secondary);
         let has_writer = volume.state != "no writer";
         let writer = ready.iter().find(|one| has_writer && one.role == "writer");

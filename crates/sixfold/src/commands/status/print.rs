@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use admin::status::{GroupMember, Instance, Report};
-use registry::{DbState, InstanceFitness, NodeState};
+use registry::{DbState, InstanceFitness, InstanceState, NodeState};
 
 use super::answers::{ASK_DOCTOR, Facts};
 use crate::cli::groups::{GroupPage, LISTED_MAX};
@@ -22,8 +22,7 @@ pub(super) fn overview(facts: &Facts<'_>, further_notes: Vec<String>) -> String 
     let describe = |instance: &Instance| {
         // Only the control plane knows the roles.
         let role = volume.id.as_ref().map(|_| format!("{}, ", instance.role));
-        let lag =
-            instance.lag_ms.filter(|_| instance.state == "ready" && instance.role != "writer");
+        let lag = instance.lag_ms.filter(|_| is_ready(instance) && instance.role != "writer");
         let lag = lag.map(|lag| format!(", {lag} ms behind"));
         let (role, lag) = (role.unwrap_or_default(), lag.unwrap_or_default());
         let name = name_of(instance);
@@ -209,6 +208,10 @@ pub(crate) fn instance_notes(instance: &Instance) -> Vec<String> {
         notes.push(format!("{name} is still starting: {}; {}", obstacle.reason, obstacle.remedy));
     }
     notes
+}
+
+pub(super) fn is_ready(instance: &Instance) -> bool {
+    InstanceState::named(&instance.state) == InstanceState::Ready
 }
 
 pub(super) fn name_of(instance: &Instance) -> &str {

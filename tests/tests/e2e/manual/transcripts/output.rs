@@ -58,7 +58,7 @@ fn tokens(line: &str) -> Vec<&str> {
         let (was_spaced, previous) = index.checked_sub(1).map_or((true, ""), |at| parts[at]);
         let is_joined = !is_spaced && !was_spaced;
         match tokens[..] {
-            // The rest of 1.5, 12:30:05, 0/A8 or a UUID.
+            // The rest of 1.5, 12:30:05, 0/FFA0 or a UUID.
             [.., VALUE, "." | "," | ":" | "/" | "-"]
                 if is_joined && (is_value(part) || is_hexadecimal(part)) =>
             {
