@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use registry::declarations::{Database, Role};
 use registry::sizes::Size;
-use registry::{EngineProfile, EngineVersion, Parameters};
+use registry::{EngineVersion, Parameters};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -230,14 +230,20 @@ impl Spec {
         let title =
             |engine: &EngineVersion| format!("{} {}", engine.profile().server, engine.version);
         let version = self.version().ok().flatten().unwrap_or_default();
-        let mysql = EngineVersion::new(EngineProfile::MYSQL.name, &version);
-        if mysql.profile().needs_version && self.engine.is_none() {
-            return invalid("engine", format!("set it to mysql for {}", title(&mysql)));
-        }
-        if mysql.profile().needs_version && self.accepts(&mysql) {
-            let advice =
-                "add it with deploy/kubernetes/Containerfile.mysql, and give the chart that image";
-            return invalid("version", format!("the image lacks {}; {advice}", title(&mysql)));
+        let optional = admin::engines::all()
+            .map(|engine| EngineVersion::new(engine.profile().name, &version))
+            .find(|engine| engine.profile().needs_version);
+        if let Some(wanted) = optional {
+            if self.engine.is_none() {
+                return invalid(
+                    "engine",
+                    format!("set it to {} for {}", wanted.name, title(&wanted)),
+                );
+            }
+            if self.accepts(&wanted) {
+                let advice = "add it with deploy/kubernetes/Containerfile.mysql, and give the chart that image";
+                return invalid("version", format!("the image lacks {}; {advice}", title(&wanted)));
+            }
         }
         let names = Vec::from_iter(installed.iter().map(title)).join(", ");
         let advice = "leave the version out, or build an image that has it";
