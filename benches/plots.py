@@ -140,7 +140,7 @@ def one_machine(page: str) -> Plot:
     )
 
 
-def sysbench_bars(rows: list[Row], server: str, durability: str) -> list[Bar]:
+def mariadb_bars(rows: list[Row], stock_column: str) -> list[Bar]:
     """Bars for rows such as `oltp_write_only, 8 and 32 threads, tps`, which have a figure for each thread count."""
     bars = []
     for row in rows:
@@ -148,28 +148,27 @@ def sysbench_bars(rows: list[Row], server: str, durability: str) -> list[Bar]:
         if not measurement:
             continue
         workload, *thread_counts = measurement.groups()
-        name = f"{server} {row.get('Series', '')}".strip()
-        figures = numbers(cell(row, "Sixfold")), numbers(cell(row, f"{server}, {durability}"))
+        figures = numbers(cell(row, "Sixfold")), numbers(cell(row, stock_column))
         for threads, sixfold, stock in zip(thread_counts, *figures, strict=True):
-            bars.append(speed_bar(f"{name}, {workload}, {threads} threads", sixfold / stock))
+            bars.append(speed_bar(f"{workload}, {threads} threads", sixfold / stock))
     if not bars:
-        raise TableError(f"{server}'s table has no row like 'oltp_write_only, 8 and 32 threads, tps'")
+        raise TableError("MariaDB's table has no row like 'oltp_write_only, 8 and 32 threads, tps'")
     return bars
 
 
 def mysql_edition(page: str) -> Plot:
     mariadb = table(page, "MySQL edition")
-    mysql = sorted(table(page, "MySQL 8.4 and 9.7"), key=lambda row: cell(row, "Series"))
-
-    def against(durability: str) -> list[Bar]:
-        return sysbench_bars(mariadb, "MariaDB", durability) + sysbench_bars(mysql, "MySQL", durability)
-
+    mysql = [
+        speed_bar(f"{cell(row, 'Series')}, {cell(row, 'Work')}", numbers(cell(row, "Ratio"))[0])
+        for row in table(page, "MySQL 8.4 and 9.7")
+    ]
     return Plot(
         "sysbench throughput, relative to stock MariaDB and MySQL",
-        "Stock has two semi-synchronous replicas. All processes of each system share two cores and one disk.",
+        "Stock has two semi-synchronous replicas. Everything runs on one machine with two cores.",
         {
-            "Against replicas that sync their log (durable)": against("durable"),
-            "Against replicas that do not (not durable)": against("not durable"),
+            "MariaDB, against replicas that sync their log": mariadb_bars(mariadb, "MariaDB, durable"),
+            "MariaDB, against replicas that do not": mariadb_bars(mariadb, "MariaDB, not durable"),
+            "MySQL on equal hosts, against replicas that do not": mysql,
         },
     )
 
