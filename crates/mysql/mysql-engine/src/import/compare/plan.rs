@@ -69,6 +69,8 @@ pub(super) struct Plan {
     /// Whether that list is known to be the source's.
     pub is_listed: bool,
     has_programs: bool,
+    #[serde(default)]
+    doubts_cascades: bool,
     /// The log was examined up to here.
     pub read: Option<Place>,
     /// Whether every table has been compared at least once.
@@ -147,6 +149,7 @@ impl Plan {
         self.has_programs =
             source.rows(&format!("SELECT EXISTS ({functions}) OR {HAS_PROGRAMS}"))?.concat()
                 == ["1"];
+        self.doubts_cascades = source.dialect().comparison.doubts_cascades;
         self.is_listed = true;
         Ok(())
     }
@@ -195,6 +198,8 @@ impl Plan {
         }
         self.is_listed &= !found.has_ddl;
         let targets: BTreeSet<_> = self.tables.iter().flat_map(|entry| &entry.children).collect();
+        let changed = self.tables.iter().filter(|entry| changes.tables.contains(&entry.name));
+        let reached: BTreeSet<_> = changed.flat_map(|entry| &entry.children).collect();
         let is_suspect = |entry: &&Entry| {
             let has =
                 |risk| entry.is_versioned && changes.risks.contains(&(entry.name.clone(), risk));
@@ -204,6 +209,7 @@ impl Plan {
             let is_recomputed = entry.depends_on_session && changes.tables.contains(&entry.name);
             gets_history
                 || is_recomputed
+                || self.doubts_cascades && reached.contains(&entry.name)
                 || changes.inexact.contains(&entry.name)
                 || found.may_name(&entry.name)
         };

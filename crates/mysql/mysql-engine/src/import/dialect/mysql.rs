@@ -114,6 +114,8 @@ pub const DIALECT: Dialect = Dialect {
     comparison: Comparison {
         definition: &DEFINITION,
         functions: "SELECT 1 FROM information_schema.routines WHERE routine_schema <> 'sys' AND routine_type = 'FUNCTION'",
+        // A REPLACE of a parent has kept a child's row on 9.7, and its replay has deleted that row.
+        doubts_cascades: true,
         of_view: "definer, security_type, check_option",
         // A trigger that was created among other statements ends with their semicolon, which the copy's does not.
         of_trigger: "event_object_table, event_manipulation, action_timing, action_order, definer, sql_mode, \
