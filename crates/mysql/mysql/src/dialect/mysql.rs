@@ -41,7 +41,7 @@ pub const DIALECT: Dialect = Dialect {
         fixed: FIXED,
         reserved: RESERVED,
         defaults: DEFAULTS,
-        only_in: &[("8.4", "mysql_native_password")],
+        only_in: &[("8.4", "mysql_native_password"), ("9.7", "innodb_native_foreign_keys")],
         implied: &[(("gtid_mode", "1"), ("enforce_gtid_consistency", "ON"))],
         audit: None,
         log_size: None,
@@ -322,6 +322,8 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("character_set_server", "utf8mb4"),
     // Most accounts from Aurora use it, and a restore or a clone has none of its source's parameters.
     ("mysql_native_password", "ON"),
+    // Without it, a REPLACE of a parent row keeps its children on the writer, and replay deletes them on a replica.
+    ("innodb_native_foreign_keys", "ON"),
     // A starting server waits for a copy of the newest binary log, and recovery reads it.
     ("max_binlog_size", "8M"),
     ("binlog_expire_logs_seconds", "0"),

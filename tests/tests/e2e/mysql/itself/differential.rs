@@ -75,7 +75,7 @@ const SCHEMA: &str = "CREATE DATABASE f; USE f; CREATE TABLE prices (id INT PRIM
     CREATE TABLE days (id INT PRIMARY KEY, at TIMESTAMP, n INT, day DATE AS (DATE(at)) STORED, part DECIMAL(12, 8) AS (n / 7) STORED);
     INSERT INTO child VALUES (1, 1), (2, 2)";
 /// Scripts that a replica could get wrong, and whether it may start another server for them.
-const KNOWN: [(&str, bool); 12] = [
+const KNOWN: [(&str, bool); 13] = [
     (
         "SET time_zone = '+09:00', div_precision_increment = 1; INSERT INTO days (id, at, n) VALUES (1, '2026-03-02 01:00:00', 1)",
         false,
@@ -88,6 +88,7 @@ const KNOWN: [(&str, bool); 12] = [
     ),
     ("SET binlog_row_image = MINIMAL; REPLACE INTO prices (id, price) VALUES (1, 80)", false),
     ("DELETE FROM parent WHERE id = 1", false),
+    ("REPLACE INTO parent VALUES (2)", false),
     (
         "FLUSH BINARY LOGS; UPDATE prices SET price = 1; FLUSH BINARY LOGS; UPDATE prices SET price = 2",
         false,
