@@ -17,9 +17,11 @@ use crate::mysql::systems::SETTINGS;
 use crate::sixfold::free_port_pair;
 
 const STOCK_HOSTS: [&str; 3] = [DATABASE_HOST, "b", "c"];
-const STOCK_OPTIONS: [&str; 3] = [
-    // Sixfold's default, which also suits a stock server with one core.
+const STOCK_OPTIONS: [&str; 5] = [
+    // Sixfold's defaults, which also suit a stock server with one core or a slow disk.
     "--innodb-log-writer-threads=0",
+    "--innodb-io-capacity=200",
+    "--innodb-io-capacity-max=20000",
     // The source's port changes with every start.
     "--skip-replica-start",
     "--relay-log=relay",

@@ -13,9 +13,6 @@ use crate::hosts::throttle::{self, DiskLimits};
 use crate::mysql::Arguments;
 use crate::mysql::clients::{Ports, catch_up, login, number_after, output};
 
-/// The `innodb_io_capacity` for a limited disk. With the default of 10,000, page writes would crowd out the commits.
-const SLOW_IO_CAPACITY: &str = "200";
-
 /// A workload on disks of one speed.
 #[derive(Clone, Copy)]
 pub struct Case {
@@ -63,10 +60,6 @@ pub fn measure(
     deployment: &Deployment,
     case: Case,
 ) -> Result<Sample> {
-    let set_io_capacity = |value: &str| -> Result<()> {
-        login(deployment.port)?.query(&format!("SET GLOBAL innodb_io_capacity = {value}"))?;
-        Ok(())
-    };
     let tell_appliers = |verb: &str| -> Result<()> {
         if layout == Layout::Stock {
             for port in &deployment.replica_ports {
@@ -79,12 +72,10 @@ pub fn measure(
         arguments.sysbench().timed(Ports(deployment.port, deployment.port), case.workload);
     load.arg(format!("--threads={}", case.threads)).args(["--percentile=99", "run"]);
 
-    set_io_capacity(if case.limits.is_some() { SLOW_IO_CAPACITY } else { "DEFAULT" })?;
     tell_appliers("STOP")?;
     let (before, text, mut after) = throttle::with_limits(&deployment.hosts, case.limits, || {
         Ok((Counters::read(deployment)?, output(&mut load)?, Counters::read(deployment)?))
     })?;
-    set_io_capacity("DEFAULT")?;
     tell_appliers("START")?;
     settle(deployment)?;
     after.cpu_seconds = Counters::read(deployment)?.cpu_seconds;

@@ -365,6 +365,21 @@ mod tests {
     }
 
     #[test]
+    fn innodb_always_enforces_the_foreign_keys_of_9_7() {
+        for (name, value) in
+            [("innodb_native_foreign_keys", "OFF"), ("skip-innodb-native-foreign-keys", "1")]
+        {
+            let error = check_for("9.7", name, value).expect_err(name).to_string();
+            assert!(error.contains("REPLACE"), "{error}");
+        }
+        check_for("9.7", "enable_cascade_triggers", "ON").expect_err("it would have no effect");
+        let settings = Settings::new(dialect::of_version("9.7"), &[]).expect("valid");
+        let option = "--innodb-native-foreign-keys=1".to_owned();
+        let is_given = |series| settings.arguments(series, false).contains(&option);
+        assert_eq!(["8.4", "9.7"].map(is_given), [false, true]);
+    }
+
+    #[test]
     fn gtids_bring_the_setting_that_they_need_in_every_spelling() {
         for name in ["gtid_mode", "gtid-mode", "GTID_MODE"] {
             let given = [(name.to_owned(), "ON".to_owned())];

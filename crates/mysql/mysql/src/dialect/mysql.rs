@@ -257,6 +257,12 @@ const FIXED: &[(&str, &str, Change, &str)] = &[
         AtRunTime,
         "Sixfold purges the binary logs by their age in the volume",
     ),
+    (
+        "innodb_native_foreign_keys",
+        "1",
+        AtStart,
+        "a REPLACE of a parent row would otherwise keep its children on the writer and delete them on replicas",
+    ),
     ("disabled_storage_engines", "MyISAM,MRG_MYISAM,CSV,ARCHIVE,FEDERATED", AtStart, ENGINE),
     ("innodb_flush_method", "fsync", AtStart, FILE_CALLS),
     ("innodb_use_native_aio", "0", AtStart, FILE_CALLS),
@@ -306,6 +312,8 @@ const RESERVED: &[(&[&str], &str)] = &[
         &["innodb_log_file_size", "innodb_log_files_in_group"],
         "MySQL has innodb_redo_log_capacity instead",
     ),
+    // Its full name begins with `enable_`, which is also a prefix that any switch may have.
+    (&["cascade_triggers"], "it has no effect with innodb_native_foreign_keys, which is always on"),
     (
         &["port", "bind_address", "networking", "user", "admin_address"],
         "use --port, --listen or --user",
@@ -322,8 +330,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("character_set_server", "utf8mb4"),
     // Most accounts from Aurora use it, and a restore or a clone has none of its source's parameters.
     ("mysql_native_password", "ON"),
-    // Without it, a REPLACE of a parent row keeps its children on the writer, and replay deletes them on a replica.
-    ("innodb_native_foreign_keys", "ON"),
     // A starting server waits for a copy of the newest binary log, and recovery reads it.
     ("max_binlog_size", "8M"),
     ("binlog_expire_logs_seconds", "0"),
@@ -333,6 +339,9 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("innodb_read_io_threads", "8"),
     // The files take no space, and a large log means few page writes.
     ("innodb_redo_log_capacity", "1G"),
+    // Writing a page early only costs CPU time. The server still writes at its usual highest rate as the log fills.
+    ("innodb_io_capacity", "200"),
+    ("innodb_io_capacity_max", "20000"),
     // A write to the log is only a copy in memory, which takes less than waking another thread.
     ("innodb_log_writer_threads", "0"),
     // The volume needs no page to be written.
