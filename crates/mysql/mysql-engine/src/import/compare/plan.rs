@@ -149,7 +149,10 @@ impl Plan {
         self.has_programs =
             source.rows(&format!("SELECT EXISTS ({functions}) OR {HAS_PROGRAMS}"))?.concat()
                 == ["1"];
-        self.doubts_cascades = source.dialect().comparison.doubts_cascades;
+        self.doubts_cascades = match source.dialect().comparison.doubts_cascades {
+            Some(query) => !source.rows(query)?.is_empty(),
+            None => false,
+        };
         self.is_listed = true;
         Ok(())
     }

@@ -112,7 +112,7 @@ pub const DIALECT: Dialect = Dialect {
     comparison: Comparison {
         definition: &DEFINITION,
         functions: "SELECT 1 FROM mysql.proc WHERE db NOT IN ('sys', 'mysql') AND type <> 'PROCEDURE'",
-        doubts_cascades: false,
+        doubts_cascades: None,
         of_view: "''",
         of_trigger: "event_object_table",
     },

@@ -115,7 +115,10 @@ pub const DIALECT: Dialect = Dialect {
         definition: &DEFINITION,
         functions: "SELECT 1 FROM information_schema.routines WHERE routine_schema <> 'sys' AND routine_type = 'FUNCTION'",
         // A REPLACE of a parent has kept a child's row on 9.7, and its replay has deleted that row.
-        doubts_cascades: true,
+        doubts_cascades: Some(
+            "SELECT 1 FROM performance_schema.global_variables \
+             WHERE variable_name = 'innodb_native_foreign_keys' AND variable_value = 'OFF'",
+        ),
         of_view: "definer, security_type, check_option",
         // A trigger that was created among other statements ends with their semicolon, which the copy's does not.
         of_trigger: "event_object_table, event_manipulation, action_timing, action_order, definer, sql_mode, \
@@ -261,7 +264,7 @@ const SETTINGS: Settings = Settings {
             "keyring_*",
         ),
     ],
-    always_compared: "init_file default_table_encryption gtid_mode",
+    always_compared: "init_file default_table_encryption gtid_mode enable_cascade_triggers",
     before_it_existed: &[("restrict_fk_on_non_standard_key", "OFF")],
     of_access: &[(
         "partial_revokes",

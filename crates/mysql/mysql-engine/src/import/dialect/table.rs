@@ -168,8 +168,8 @@ pub struct Comparison {
     pub definition: &'static [(&'static str, &'static str, &'static str)],
     /// Gives a row if the users have stored functions.
     pub functions: &'static str,
-    /// Whether replaying a parent's rows may cascade to other rows than the source's statement did.
-    pub doubts_cascades: bool,
+    /// Gives a row if replaying a parent's rows may cascade to other rows than the source's statement did.
+    pub doubts_cascades: Option<&'static str>,
     /// The fields of `information_schema` that must be equal for a view and for a trigger, besides the name.
     pub of_view: &'static str,
     pub of_trigger: &'static str,
