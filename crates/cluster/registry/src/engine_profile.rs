@@ -77,6 +77,9 @@ pub struct EngineProfile {
     /// A parameter that keeps the value with which a volume was made, and its default.
     #[doc(hidden)]
     pub permanent_parameter: Option<(&'static str, &'static str)>,
+    /// The least memory in which an instance can run with the settings of its class, in GiB.
+    #[doc(hidden)]
+    pub least_gib: u64,
 }
 
 impl EngineProfile {
@@ -122,6 +125,7 @@ impl EngineProfile {
         aurora_versions: &[],
         needs_version: false,
         permanent_parameter: None,
+        least_gib: 1,
     };
 
     /// The MySQL edition.
@@ -163,6 +167,7 @@ impl EngineProfile {
         aurora_versions: &["5.7", "8.0"],
         needs_version: false,
         permanent_parameter: None,
+        least_gib: 1,
     };
 
     /// The same edition with MySQL itself in place of MariaDB.
@@ -172,6 +177,8 @@ impl EngineProfile {
         aurora_versions: &[],
         needs_version: true,
         permanent_parameter: Some(("lower_case_table_names", "0")),
+        // The server takes about 430 MB beside its buffer pool, and a replica runs two servers while it moves.
+        least_gib: 2,
         ..EngineProfile::MYSQL
     };
     const MYSQL_8: EngineProfile =
