@@ -31,9 +31,10 @@ pub struct AllPages {
 }
 
 /// Why a page has not passed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Fault {
-    Different(String),
+    /// How its copies differ, and the nodes that have answered.
+    Different(String, Vec<NodeId>),
     TooFewCopies,
 }
 
@@ -64,12 +65,13 @@ pub(super) fn compare(
             for blocks in blocks.chunks(ASK_BLOCKS) {
                 let read = read(storage, &catalog, (rel, fork), blocks, newer)?;
                 for (block, answers) in blocks.iter().zip(read) {
-                    let fault = judge(&answers);
+                    let key = Key::Block(rel, fork, *block);
+                    let fault = judge_again(suspects.get(&key), &answers);
                     if fault != Some(Fault::TooFewCopies) {
                         fewest =
                             Some(fewest.map_or(answers.len(), |least| least.min(answers.len())));
                     }
-                    faults.extend(fault.map(|fault| (Key::Block(rel, fork, *block), fault)));
+                    faults.extend(fault.map(|fault| (key, fault)));
                 }
                 if round == 0 {
                     pages += blocks.len() as u64;
@@ -85,7 +87,7 @@ pub(super) fn compare(
     let (mut different, mut unread) = (Vec::new(), Vec::new());
     for (key, fault) in faults {
         match fault {
-            Fault::Different(how) => different.push(Difference::new(key, how, None)),
+            Fault::Different(how, _) => different.push(Difference::new(key, how, None)),
             Fault::TooFewCopies => {
                 unread.push(Difference::new(key, "no two of its copies answered".to_owned(), None));
             }
@@ -126,13 +128,22 @@ fn read(
     Ok(found)
 }
 
+/// A difference stands until all the nodes that took part in it agree, because the one with the wrong page may fall silent.
+fn judge_again(earlier: Option<&Fault>, answers: &[(NodeId, Stored)]) -> Option<Fault> {
+    let is_silent = |node: &NodeId| answers.iter().all(|(other, _)| other != node);
+    match earlier {
+        Some(Fault::Different(_, nodes)) if nodes.iter().any(is_silent) => earlier.cloned(),
+        _ => judge(answers),
+    }
+}
+
 fn judge(answers: &[(NodeId, Stored)]) -> Option<Fault> {
+    let different =
+        |how| Some(Fault::Different(how, answers.iter().map(|(node, _)| *node).collect()));
     let mut holders: BTreeMap<Option<&[u8]>, Vec<&str>> = BTreeMap::new();
     for (node, page) in answers {
         let content = match page {
-            Stored::Refused(why) => {
-                return Some(Fault::Different(format!("storage cannot give it: {why}")));
-            }
+            Stored::Refused(why) => return different(format!("storage cannot give it: {why}")),
             Stored::Absent => None,
             Stored::Page(_, bytes) => Some(&bytes[..]),
         };
@@ -140,7 +151,7 @@ fn judge(answers: &[(NodeId, Stored)]) -> Option<Fault> {
     }
     if holders.len() > 1 {
         let sides: Vec<String> = holders.values().map(|names| names.join(" ")).collect();
-        return Some(Fault::Different(format!("its copies differ: {}", sides.join(" against "))));
+        return different(format!("its copies differ: {}", sides.join(" against ")));
     }
     matches!(answers, [] | [_]).then_some(Fault::TooFewCopies)
 }
@@ -149,14 +160,31 @@ fn judge(answers: &[(NodeId, Stored)]) -> Option<Fault> {
 mod tests {
     use super::*;
 
+    fn page(bytes: &'static [u8]) -> Stored {
+        Stored::Page(Lsn(1), bytes.into())
+    }
+
+    fn answers(pages: &[Stored]) -> Vec<(NodeId, Stored)> {
+        let nodes = ["a1", "b1", "c1"].map(|name| name.parse().expect("a name"));
+        nodes.into_iter().zip(pages.iter().cloned()).collect()
+    }
+
+    #[test]
+    fn a_difference_stands_while_one_of_its_nodes_is_silent() {
+        let earlier = judge(&answers(&[page(b"x"), page(b"x"), page(b"y")]));
+        let again = |pages: &[Stored]| judge_again(earlier.as_ref(), &answers(pages));
+        assert!(earlier.is_some());
+        assert_eq!(again(&[page(b"x"), page(b"x")]), earlier);
+        assert_eq!(again(&[page(b"z"), page(b"z"), page(b"z")]), None);
+    }
+
     #[test]
     fn a_page_passes_only_if_several_copies_answer_and_all_are_equal() {
-        let page = |bytes: &'static [u8]| Stored::Page(Lsn(1), bytes.into());
-        let judged = |pages: &[Stored]| {
-            let nodes = ["a1", "b1", "c1"].map(|name| name.parse().expect("a name"));
-            judge(&nodes.into_iter().zip(pages.iter().cloned()).collect::<Vec<_>>())
+        let judged = |pages: &[Stored]| match judge(&answers(pages))? {
+            Fault::Different(how, _) => Some(Fault::Different(how, Vec::new())),
+            Fault::TooFewCopies => Some(Fault::TooFewCopies),
         };
-        let different = |how: &str| Some(Fault::Different(how.to_owned()));
+        let different = |how: &str| Some(Fault::Different(how.to_owned(), Vec::new()));
         assert_eq!(judged(&[page(b"x"), page(b"x"), page(b"x")]), None);
         assert_eq!(judged(&[Stored::Absent, Stored::Absent]), None);
         assert_eq!(judged(&[page(b"x")]), Some(Fault::TooFewCopies));
