@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -16,6 +17,8 @@ const PREFIX: &str = "sixfold-test-";
 const SWITCH: &str = "switch";
 /// An address of no card: what is sent there is lost.
 const NOWHERE: &str = "02:00:00:00:00:01";
+/// Tests that run in threads of one process need different names too.
+static MADE: AtomicU32 = AtomicU32::new(0);
 
 /// See the module's description.
 pub struct Namespaces {
@@ -34,7 +37,8 @@ impl Namespaces {
         }
         remove_left();
         adopt_orphans();
-        let prefix = format!("{PREFIX}{}-", std::process::id());
+        let number = MADE.fetch_add(1, Ordering::Relaxed);
+        let prefix = format!("{PREFIX}{}-{number}-", std::process::id());
         let mut made = Namespaces { prefix, names: Vec::new(), hosts: hosts.to_vec() };
         match made.set_up() {
             Ok(()) => Some(made),
