@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use backup::archive::{Users, break_pins, check_no_dependents, delete_unneeded};
 use backup::history::History;
 use backup::{Bucket, Time, catalog};
+use input::plural;
 use registry::{Client, DocumentWrite, NameSuffix, text};
 use runtime::Age as _;
 use serde::{Deserialize, Serialize};
@@ -229,7 +230,10 @@ fn delete_one(
     let told = Mutex::new(runtime::now());
     let report = |count: usize| {
         if let Some(mut told) = told.lock().ok().filter(|told| told.age() >= REPORT_EVERY) {
-            progress.say(&format!("deleting the backup of volume {id}: {count} objects so far"));
+            progress.say(&format!(
+                "deleting the backup of volume {id}: {} so far",
+                plural(count, "object")
+            ));
             *told = runtime::now();
         }
     };

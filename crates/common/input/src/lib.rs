@@ -5,7 +5,10 @@
 pub mod address;
 pub mod duration;
 pub mod file;
+mod plural;
 pub mod size;
 mod text;
 
+#[doc(hidden)]
+pub use plural::plural;
 pub use text::abbreviate;

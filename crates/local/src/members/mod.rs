@@ -10,5 +10,5 @@ mod spawn;
 
 /// `1 process`, or `2 processes`.
 pub(crate) fn process_count(count: usize) -> String {
-    format!("{count} process{}", if count == 1 { "" } else { "es" })
+    input::plural(count, "process")
 }

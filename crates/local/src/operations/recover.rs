@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use input::plural;
 use link::{Client, Party};
 use system::{say, signals};
 use types::ClusterId;
@@ -51,7 +52,7 @@ fn start_nodes(supervisor: &mut Supervisor) -> anyhow::Result<()> {
         .into_iter()
         .filter(|member| member.role == Role::Node);
     let mut starting: Vec<Member> = nodes.filter(has_store).collect();
-    say(&format!("starting {} storage nodes", starting.len()));
+    say(&format!("starting {}", plural(starting.len(), "storage node")));
     for node in &starting {
         supervisor.start(&node.name)?;
     }

@@ -75,7 +75,7 @@ fn equal_pages_are_counted_by_record_type_and_the_status_is_zero() {
     // seen, pages, compared, different, restored, confirmed, not known, other
     assert_eq!(line("XLOG/FPI ")[1..], ["1", "1", "-", "-", "1", "1", "-", "-"]);
     assert_eq!(line("Generic/Generic")[1..], ["4", "4", "3", "-", "-", "-", "1", "-"]);
-    assert!(out.contains("1 pages could not be compared"), "{out}");
+    assert!(out.contains("1 page could not be compared"), "{out}");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_difference_is_told_by_record_and_page_and_the_status_is_one() {
     assert!(out.contains("content offset 16..17: 02 instead of 09"), "{out}");
     // Replay goes on from PostgreSQL's page: one mistake is told once.
     assert!(
-        out.contains("3 pages and the counters of 0 checkpoints compared, 1 findings"),
+        out.contains("3 pages and the counters of 0 checkpoints compared, 1 finding\n"),
         "{out}"
     );
 

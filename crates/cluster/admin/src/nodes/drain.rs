@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::Context as _;
-use input::size;
+use input::{plural, size};
 use registry::balance::{Balance, NODE_ROOM_BYTES, NodeBalance};
 use registry::{Client, ControlStatus, Duty, GroupInfo, NodeInfo, VolumeInfo, is_unfinished};
 use runtime::Age as _;
@@ -49,7 +49,8 @@ pub fn evacuate(
                 }
             }
             note.extend(client.balance().ok().and_then(|balance| crowded_note(&balance, &node)));
-            progress.say(&format!("{name}: {} segments left to move{note}", node.segments));
+            progress
+                .say(&format!("{name}: {} left to move{note}", plural(node.segments, "segment")));
             told = Some(runtime::now());
         }
         rest(begun.age());

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use backup::restore::seed::file_use;
+use input::plural;
 use registry::{Client, FileUse, Health, VolumeInfo};
 use runtime::Age as _;
 use serde::Serialize;
@@ -97,7 +98,10 @@ impl Files {
         let problem = problem.map_or_else(String::new, |(node, why)| format!(" ({node}: {why})"));
         let (name, count) = (&self.name, self.remote_objects);
         (count > 0).then(|| {
-            format!("volume {name} depends on its backup: {count} objects to download{problem}")
+            format!(
+                "volume {name} depends on its backup: {} to download{problem}",
+                plural(count, "object")
+            )
         })
     }
 }

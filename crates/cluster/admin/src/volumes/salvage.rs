@@ -5,6 +5,7 @@ use std::fmt;
 use anyhow::ensure;
 use backup::restore::salvage::{Findings, Salvage};
 use backup::restore::target::check_name_is_free;
+use input::plural;
 use registry::{Client, VolumeInfo};
 
 use super::lifecycle::check_name;
@@ -81,8 +82,8 @@ impl fmt::Display for Salvaged {
         if short_groups.len() > GROUPS_NAMED_MAX {
             write!(
                 f,
-                "\n  and {} more groups; --json lists all",
-                short_groups.len() - GROUPS_NAMED_MAX
+                "\n  and {}; --json lists all",
+                plural(short_groups.len() - GROUPS_NAMED_MAX, "more group")
             )?;
         }
         let stale = short_groups.iter().filter(|group| group.may_be_stale).count();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use input::plural;
 use link::{Client, LinkError, Party};
 use registry::Inventory;
 use types::{ClusterId, NodeId};
@@ -36,7 +37,7 @@ pub(super) fn ask(addresses: &[String], old: Option<&State>, progress: &dyn Fn(&
         if targets.is_empty() {
             return survey;
         }
-        progress(&format!("asking {} storage node(s)", targets.len()));
+        progress(&format!("asking {}", plural(targets.len(), "storage node")));
         targets.chunks(AT_ONCE).for_each(|some| survey.ask_all(some));
         targets = survey.unheard(old);
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use input::plural;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use crate::host::plan::HOST_PORT;
@@ -88,7 +89,8 @@ impl ServiceReport {
             ServiceState::Starting => Some(format!("{name} does not answer yet")),
             ServiceState::Stopped => Some(format!("{name} is stopped")),
             ServiceState::Failing => Some(format!(
-                "{name} keeps exiting ({restarts} restarts): {}",
+                "{name} keeps exiting ({}): {}",
+                plural(restarts, "restart"),
                 self.last_error.as_deref().unwrap_or("it logged no error")
             )),
         }

@@ -8,7 +8,7 @@ use compute::catalog::Catalog;
 use compute::catalog::changes::Draft;
 use compute::ingest::split::Router;
 use compute::ingest::xids::Xids;
-use input::size;
+use input::{plural, size};
 use serde::{Deserialize, Serialize};
 use types::Lsn;
 use volume::LogError;
@@ -341,7 +341,8 @@ impl<'a> Online<'a> {
                 continue;
             }
             if let clients @ 1.. = server.clients()? {
-                self.context.say(&format!("warning: the source still has {clients} sessions; what they write from now on is not imported"));
+                let sessions = plural(clients, "session");
+                self.context.say(&format!("warning: the source still has {sessions}; what is written there from now on is not imported"));
             }
             let (version, end) = (server.version, follower.target.durable().end);
             let imported = self.destination.publish(

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use input::plural;
 use pgwal::{Dialect, Version};
 use serde::{Deserialize, Serialize};
 use types::Lsn;
@@ -276,8 +277,8 @@ impl<'a> Server<'a> {
             since = now;
         }
         bail!(
-            "the source is still being written to ({} transactions in the last seconds, {} open); stop its clients and run the cutover again",
-            since.xid.saturating_sub(first + u64::from(QUIET_TRIES)),
+            "the source is still being written to ({} in the last seconds, {} open); stop its clients and run the cutover again",
+            plural(since.xid.saturating_sub(first + u64::from(QUIET_TRIES)), "transaction"),
             since.open
         )
     }

@@ -1,5 +1,7 @@
 //! Compares each table's row count and checksum on both servers (rule M34).
 
+use input::plural;
+
 use super::parallel::run_all_after;
 use super::position::Snapshots;
 use super::session::{Endpoint, identifier, literal};
@@ -75,7 +77,7 @@ pub(super) fn tables(
         let (copied, copied_sum, copy_has_moved) = read(target, "in the copy")?;
         found.rows += expected;
         let how = if expected != copied {
-            format!("{expected} rows, and {copied} in the copy")
+            format!("{}, and {copied} in the copy", plural(expected, "row"))
         } else if sum != copied_sum {
             "other values".to_owned()
         } else {

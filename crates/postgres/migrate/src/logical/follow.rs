@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use input::size;
+use input::{plural, size};
 use pgwal::Version;
 use types::Lsn;
 
@@ -213,7 +213,8 @@ impl<'a> LogicalImport<'a> {
         let Copied { tables, finished, bytes, running } = all;
         let (stored, total) = (size::format(bytes), size::format(total));
         let line = format!(
-            "copied {finished} of {tables} tables, and stored {stored} (the source has {total})"
+            "copied {finished} of {}, and stored {stored} (the source has {total})",
+            plural(tables, "table")
         );
         let running = if running.is_empty() {
             String::new()

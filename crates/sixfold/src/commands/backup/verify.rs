@@ -3,6 +3,7 @@
 use admin::Terminal;
 use admin::backups::{ScratchOptions, Verified, Verifier, check_programs};
 use anyhow::Context as _;
+use input::plural;
 use registry::Client;
 use serde_json::json;
 use system::signals;
@@ -40,12 +41,16 @@ fn print(as_json: bool, verified: Verified) -> anyhow::Result<()> {
     }
     let tables = counts.map_or_else(String::new, |counts| {
         let checker = engine.table_checker().name;
-        let (tables, indexes, databases) = (counts.tables, counts.indexes, counts.databases);
-        format!("; {checker} passed {tables} tables and {indexes} indexes in {databases} databases")
+        let tables = plural(counts.tables, "table");
+        let indexes = plural(counts.indexes, "index");
+        let databases = plural(counts.databases, "database");
+        format!("; {checker} passed {tables} and {indexes} in {databases}")
     });
     print_either(as_json, &json!({ "verified": fields }), || {
         format!(
-            "the backup of volume {name} is intact: checked {objects} objects, restored LSN {lsn}, read {pages} pages{tables}"
+            "the backup of volume {name} is intact: checked {}, restored LSN {lsn}, read {}{tables}",
+            plural(objects, "object"),
+            plural(pages, "page")
         )
     })
 }

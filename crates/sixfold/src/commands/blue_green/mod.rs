@@ -8,6 +8,7 @@ use admin::operation::blue_green::{self, Report, State};
 use admin::operation::{self, CreateGreen, Kind, RemoveGreen, SwitchToGreen};
 use admin::records::deployments::Green;
 use anyhow::{Context as _, bail, ensure};
+use input::plural;
 use registry::{Client, WRITER_ENDPOINT};
 use serde_json::json;
 use system::signals;
@@ -174,8 +175,12 @@ fn show(context: &Context, report: &Report, as_json: bool) -> anyhow::Result<()>
     lines.extend(report.obstacles.iter().map(|why| format!("the switchover is blocked: {why}")));
     if let Some(found) = &report.comparison {
         lines.push(format!(
-            "compared at {} in {:.1} s, and found equal: {} tables with {} rows, and {} materialized views",
-            found.time, found.duration_ms as f64 / 1000.0, found.tables, found.rows, found.materialized_views
+            "compared at {} in {:.1} s, and found equal: {} with {}, and {}",
+            found.time,
+            found.duration_ms as f64 / 1000.0,
+            plural(found.tables, "table"),
+            plural(found.rows, "row"),
+            plural(found.materialized_views, "materialized view")
         ));
         lines.extend(
             found.repaired.iter().map(|table| format!("  {table} differed, and was copied again")),
@@ -195,7 +200,7 @@ fn show(context: &Context, report: &Report, as_json: bool) -> anyhow::Result<()>
             ));
             lines.push(match health.changes.join(", ").as_str() {
                 "" if !health.is_streaming => {
-                    format!("applying a change has failed {} times", health.failures)
+                    format!("applying a change has failed {}", plural(health.failures, "time"))
                 }
                 "" if !report.obstacles.is_empty() => {
                     "nothing else blocks the switchover".to_owned()

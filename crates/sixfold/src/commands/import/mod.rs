@@ -9,7 +9,7 @@ use admin::migration::{
 };
 use admin::volumes::wait_for_writer;
 use anyhow::Context as _;
-use input::size;
+use input::{plural, size};
 use local::Layout;
 use serde_json::{Value, json};
 
@@ -88,7 +88,8 @@ fn describe(proof: &Proof) -> (Value, String) {
                 ("while_following", how)
             };
             let text = format!(
-                "All tables ({tables}, with {rows} rows) have the source's row counts and checksums{how}.\n"
+                "All tables ({tables}, with {}) have the source's row counts and checksums{how}.\n",
+                plural(rows, "row")
             );
             let value = json!({
                 "kind": kind, "tables": tables, "tables_with_writes_stopped": stopped, "repaired": found.repaired,

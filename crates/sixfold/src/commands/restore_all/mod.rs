@@ -5,6 +5,7 @@ pub(crate) mod args;
 use admin::restore_all::{Hosts, Outcome, Plan, Report};
 use admin::{FrontEnd, Terminal};
 use anyhow::ensure;
+use input::plural;
 use installation::access::check_rules;
 use installation::maintenance::wait_for_shared_rules;
 use registry::Client;
@@ -57,8 +58,7 @@ fn describe(report: &Report) -> String {
     let stopped = if report.is_stopped { ", stopped" } else { "" };
     let what = match report.instances {
         _ if !report.has_cluster => "a volume without a cluster".to_owned(),
-        1 => format!("1 instance{stopped}"),
-        count => format!("{count} instances{stopped}"),
+        count => plural(count, "instance") + stopped,
     };
     let outcome = match report.outcome {
         Outcome::Planned => format!("would be restored ({what})"),

@@ -7,6 +7,7 @@ pub(crate) mod args;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
+use input::plural;
 use pgwal::layout::op;
 use serde::Serialize;
 use verify::tally::{Tallies, kind_name_for};
@@ -211,20 +212,20 @@ fn words(report: &Report) -> String {
         let hint =
             if report.from.is_some() { "" } else { "; use --from to supply the initial pages" };
         out.push_str(&format!(
-            "{} pages could not be compared because their earlier content is not known{hint}\n",
-            counts.not_known
+            "{} could not be compared because the earlier content is not known{hint}\n",
+            plural(counts.not_known, "page")
         ));
     }
     out.push_str(&format!(
-        "{} from {} to {} ({}): {} records, {} pages and the counters of {} checkpoints compared, {} findings\n",
+        "{} from {} to {} ({}): {}, {} and the counters of {} compared, {}\n",
         report.wal,
         report.begin,
         report.end,
         report.end_reason,
-        report.records,
-        counts.compared,
-        report.checkpoints_compared,
-        report.findings_total
+        plural(report.records, "record"),
+        plural(counts.compared, "page"),
+        plural(report.checkpoints_compared, "checkpoint"),
+        plural(report.findings_total, "finding")
     ));
     out
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use backup::Time;
+use input::plural;
 use migrate::logical::green::databases;
 use registry::blue_green::green_volume;
 use registry::kubernetes::{self, Home};
@@ -352,8 +353,8 @@ pub(super) fn catch_up(
     if let Some(since) = since {
         ensure!(
             since.age() < CONNECTED_WITHIN,
-            "green cannot follow blue; applying a change has failed {} times, as after DDL on blue",
-            health.failures
+            "green cannot follow blue; applying a change has failed {}, as after DDL on blue",
+            plural(health.failures, "time")
         );
         bail!(Pending("green to connect to blue".to_owned()));
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use input::plural;
 use migrate::logical::green::{Remains, Switchover, databases};
 use registry::blue_green::twins;
 use registry::kubernetes::Home;
@@ -46,8 +47,8 @@ pub(super) fn obstacles(
     let mut found = Vec::new();
     if green.instances.len() < blue.instances.len() {
         found.push(format!(
-            "blue has {} instances and green {}; run `sixfold cluster add-instance {green_name}`",
-            blue.instances.len(),
+            "blue has {} and green {}; run `sixfold cluster add-instance {green_name}`",
+            plural(blue.instances.len(), "instance"),
             green.instances.len()
         ));
     }

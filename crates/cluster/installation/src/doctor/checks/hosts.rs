@@ -6,7 +6,7 @@ mod servers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use input::duration;
+use input::{duration, plural};
 use registry::HostMark;
 use registry::policy::Policy;
 
@@ -222,7 +222,9 @@ pub(crate) fn certificates(facts: &Facts, findings: &mut Findings) {
     client_ca::check(facts, findings);
     let all = facts.checkups().flat_map(|(_, checkup)| &checkup.certificates);
     match all.map(|expiry| expiry.not_after.saturating_sub(facts.now)).min() {
-        Some(left) => findings.otherwise(format!("the first expires in {} days", left / DAY)),
+        Some(left) => {
+            findings.otherwise(format!("the first expires in {}", plural(left / DAY, "day")))
+        }
         None if findings.all.is_empty() => findings.skip("TLS is off"),
         None => {}
     }
@@ -246,7 +248,7 @@ fn check_expiry<'a>(
     let (level, when) = match first.not_after.checked_sub(now) {
         None => (Level::Failure, "has expired".to_owned()),
         Some(left) if left < EXPIRY_FAILURE => (Level::Failure, "expires within a day".to_owned()),
-        Some(left) => (Level::Warning, format!("expires in {} days", left / DAY)),
+        Some(left) => (Level::Warning, format!("expires in {}", plural(left / DAY, "day"))),
     };
     let more = match ending.len() - 1 {
         0 => String::new(),

@@ -1,5 +1,7 @@
 //! The check for pages that storage nodes cannot build, or cannot download.
 
+use input::plural;
+
 use super::shared::need_control;
 use crate::doctor::facts::{Download, Facts};
 use crate::doctor::finding::{Findings, Level};
@@ -14,11 +16,10 @@ pub(crate) fn pages(facts: &Facts, findings: &mut Findings) {
         let up = survey.health.nodes.iter().filter(|node| node.state.takes_writes());
         let reports = up.flat_map(|node| &node.unbuildable).filter(|of| of.volume == volume.id);
         let Some(most) = reports.max_by_key(|report| report.count) else { continue };
-        let pages = if most.count == 1 { "page" } else { "pages" };
         let message = format!(
-            "volume {}: at least {} {pages} cannot be built from the log: {}",
+            "volume {}: at least {} cannot be built from the log: {}",
             volume.name,
-            most.count,
+            plural(most.count, "page"),
             most.errors.join("; ")
         );
         findings.problem(Level::Failure, message, REMEDY);

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use engine::migration::Compared;
+use input::plural;
 use mysql::compare::{Sql as _, Table, TableName, quoted};
 use mysql::programs::Programs;
 use plan::Plan;
@@ -89,8 +90,9 @@ impl Turn {
     pub fn progress(&self) -> Option<String> {
         let (tables, plan) = (self.plan.tables.len(), &self.plan);
         let done = plan.tables.iter().filter(|entry| entry.is_done).count();
-        (!plan.has_passed)
-            .then(|| format!("comparing the copy with it, {done} of {tables} tables done"))
+        (!plan.has_passed).then(|| {
+            format!("comparing the copy with it, {done} of {} done", plural(tables, "table"))
+        })
     }
 
     /// The tables that have differed so far.

@@ -148,7 +148,7 @@ impl Replication<'_> {
         let free = checks::free_slots(&mut session, &self.prefix)?;
         if published > 0 && free <= published {
             refusals.push(format!(
-                "blue needs a replication slot and a WAL sender for each of {published} databases with tables, and one more for comparisons, and has {free} free; raise max_replication_slots and max_wal_senders"
+                "blue needs a replication slot and a WAL sender for each database with tables ({published}), and one more for comparisons, and has {free} free; raise max_replication_slots and max_wal_senders"
             ));
         }
         ensure!(refusals.is_empty(), Blocked(refusals.join("\n")));
