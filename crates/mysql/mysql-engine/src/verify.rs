@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use engine::{Comparison, DIFFERENCES_LISTED_MAX, Outcome};
+use input::plural;
 use registry::Client;
 use registry::InstanceState;
 use serde_json::json;
@@ -44,7 +45,7 @@ pub(crate) fn compare(
     });
     let mut text = format!(
         "{verdict} (epoch {}, writer {})\n  tablespaces        {}\n  pages              {} compared, {} changed, freed or \
-         compressed since\n  other files        {}\n  replicas           {}, with {} tables equal to the writer's\n",
+         compressed since\n  other files        {}\n  replicas           {}, with {} equal to the writer's\n",
         volume.epoch,
         shown,
         report.tablespaces,
@@ -52,14 +53,27 @@ pub(crate) fn compare(
         report.pages_not_compared,
         report.files_compared,
         report.replicas,
-        report.replica_tables_compared
+        plural(report.replica_tables_compared, "table")
     );
     let different = report.differences.iter().map(|what| ("different", what));
     for (how, what) in different
         .chain(report.unsettled.iter().map(|what| ("not settled", what)))
         .take(DIFFERENCES_LISTED_MAX)
     {
+        let what = with_instance_name(what, |daemon| engine::instance_name(control, name, daemon));
         writeln!(text, "  {how:<18} {what}").expect("writing to a String does not fail");
     }
     Ok(Comparison { outcome, text, json: format!("{all:#}") })
+}
+
+/// The writer's findings call a replica by its daemon's name, which only JSON shows.
+fn with_instance_name(finding: &str, name_of: impl Fn(&str) -> String) -> String {
+    let failure = finding.strip_prefix("replica ").and_then(|rest| rest.split_once(": "));
+    if let Some((daemon, error)) = failure {
+        format!("replica {}: {error}", name_of(daemon))
+    } else if let Some((table, daemon)) = finding.rsplit_once(" on replica ") {
+        format!("{table} on replica {}", name_of(daemon))
+    } else {
+        finding.to_owned()
+    }
 }

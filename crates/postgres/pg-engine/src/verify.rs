@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use compute::verify::AllPages;
 use compute::verify::report::{Difference, Outcome, Pages, Report};
 use engine::{Comparison, DIFFERENCES_LISTED_MAX as LISTED_MAX, instance_name};
+use input::plural;
 use registry::Client;
 
 pub(crate) fn compare(
@@ -53,7 +54,7 @@ fn text(report: &Report, writer: &str, all: Option<&AllPages>) -> String {
         report.epoch,
         writer,
         report.checkpoint,
-        plural(u64::from(report.rounds), "round"),
+        plural(report.rounds, "round"),
     );
     let cached = counts.pages_compared();
     let not_cached = counts.main.not_held + counts.vm.not_held + counts.init.not_held;
@@ -71,6 +72,7 @@ fn text(report: &Report, writer: &str, all: Option<&AllPages>) -> String {
     };
     let slru: Vec<String> =
         counts.slru_pages.iter().map(|(directory, pages)| format!("{directory} {pages}")).collect();
+    let forks = |pages| forks(pages, all.is_some());
     let lines = [
         ("relations", format!("{}, {}", counts.relations, plural(counts.sizes, "fork size"))),
         ("main forks", forks(&counts.main)),
@@ -114,18 +116,15 @@ fn text(report: &Report, writer: &str, all: Option<&AllPages>) -> String {
     out
 }
 
-fn forks(pages: &Pages) -> String {
-    format!(
-        "{}: {} compared, {} not cached, {} extended but not yet logged",
-        pages.forks,
-        plural(pages.compared, "page"),
-        pages.not_held,
-        pages.grown
-    )
-}
-
-fn plural(count: u64, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+/// With `is_complete`, the pages that are not cached were compared in storage, so none was left out.
+fn forks(pages: &Pages, is_complete: bool) -> String {
+    let compared = plural(pages.compared, "page");
+    let compared = if is_complete {
+        format!("{compared} also compared with the cache")
+    } else {
+        format!("{compared} compared, {} not cached", pages.not_held)
+    };
+    format!("{}: {compared}, {} extended but not yet logged", pages.forks, pages.grown)
 }
 
 fn list(out: &mut String, name: &str, differences: &[Difference]) {
@@ -182,5 +181,7 @@ mod tests {
         (cold.counts.main.compared, cold.counts.main.not_held) = (2, 2364);
         let text = super::text(&cold, "local-1", None);
         assert!(text.contains(" 2 of 2366 pages compared") && text.contains("--all"), "{text}");
+        assert!(forks(&cold.counts.main, false).contains("2364 not cached"));
+        assert!(!forks(&cold.counts.main, true).contains("not cached"));
     }
 }

@@ -139,7 +139,7 @@ fn check_comparison(cluster: &Cluster, replica: u16) -> Result<()> {
         compared.status.code() == Some(1)
             && ["t", "c"]
                 .iter()
-                .all(|table| said.contains(&format!("`a`.`{table}` on replica replica-1"))),
+                .all(|table| said.contains(&format!("`a`.`{table}` on replica local-2"))),
         "{said}"
     );
     Ok(())
