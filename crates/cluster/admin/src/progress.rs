@@ -1,5 +1,6 @@
 //! How an operation reports progress and learns that it is cancelled, and polling built on that.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -50,20 +51,22 @@ impl Progress for Log {
     }
 }
 
-/// Reports each new phase of counted steps, and the count now and then. It fails once cancelled.
+/// Names each phase of counted steps once, and reports its count now and then if that has changed. It fails once cancelled.
 pub(crate) fn steps(
     progress: &dyn Progress,
 ) -> impl FnMut(&'static str, u64, u64) -> anyhow::Result<()> {
-    let mut last = ("", runtime::now());
+    let mut named = BTreeSet::new();
+    let (mut told, mut told_at) = (("", 0), runtime::now());
     move |phase, done, total| {
         ensure!(!progress.is_cancelled(), "interrupted");
-        if last.0 != phase || last.1.age() >= STEP_REPORT_EVERY {
+        let has_advanced = done > 0 && told != (phase, done);
+        if named.insert(phase) || (has_advanced && told_at.age() >= STEP_REPORT_EVERY) {
             // A short phase has no second line, and "0 of 6" would look like its result.
             progress.say(&match done {
-                0 if last.0 != phase => phase.to_owned(),
+                0 => phase.to_owned(),
                 _ => format!("{phase}: {done} of {total}"),
             });
-            last = (phase, runtime::now());
+            (told, told_at) = ((phase, done), runtime::now());
         }
         Ok(())
     }

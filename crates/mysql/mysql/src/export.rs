@@ -79,7 +79,7 @@ pub fn copy(
         let file = File::options().write(true).open(&path)?;
         let count = u32::try_from(file.metadata()?.len() / PAGE_BYTES as u64)?;
         for first in (0..count).step_by(PAGES_AT_ONCE as usize) {
-            report("copying (MB)", copied >> 20, bytes >> 20)?;
+            report("copying pages", copied / PAGE_BYTES as u64, bytes / PAGE_BYTES as u64)?;
             let ids: Vec<_> = (first..count)
                 .take(PAGES_AT_ONCE as usize)
                 .map(|page| PageId { space, page })

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use backup::bucket::Store;
+use backup::restore::Report;
 use backup::restore::drill::{check_objects, drill};
 use backup::verification::Verification;
 use backup::{Location, Plan, Target, Time, catalog};
@@ -173,9 +174,9 @@ impl<'a> Verifier<'a> {
     fn drill(&self, name: &str, id: VolumeId) -> anyhow::Result<Verified> {
         let (Verifier { bucket, control, .. }, progress) = (self, self.progress);
         let index = catalog::newest_index(bucket, id)?.context("it has not begun yet")?;
-        let mut plan =
-            Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut steps(progress))?
-                .with_redo(node::redo());
+        let mut report = steps(progress);
+        let mut plan = Plan::new(bucket, index, &Target::Latest, BACKUP_HOOKS, &mut report)?
+            .with_redo(node::redo());
         // The checks write a little, also to a volume that was full.
         plan.index.limit_bytes = None;
         let (engine, mut counts) = (engines::of(&plan.index.engine), None::<TableCounts>);
@@ -187,9 +188,9 @@ impl<'a> Verifier<'a> {
             }
             Ok(())
         };
-        let checked =
-            drill(bucket, &plan, BACKUP_HOOKS, control, &mut steps(progress), &mut inspect)?;
-        let (objects, pages) = (checked.objects + self.check_earlier(name, id)?, checked.pages);
+        let checked = drill(bucket, &plan, BACKUP_HOOKS, control, &mut report, &mut inspect)?;
+        let objects = checked.objects + self.check_earlier(name, id, &mut report)?;
+        let pages = checked.pages;
         // A running archiver uploads several objects at once.
         if live_volume(control, bucket, &id.to_string()).is_none()
             && let Some(why) = catalog::early_end(bucket, id)?
@@ -201,16 +202,16 @@ impl<'a> Verifier<'a> {
 
     /// Reads the objects of the volumes that this one has replaced, whose moments and snapshots go by its name. Returns their
     /// number.
-    fn check_earlier(&self, name: &str, id: VolumeId) -> anyhow::Result<u64> {
+    fn check_earlier(&self, name: &str, id: VolumeId, report: Report<'_>) -> anyhow::Result<u64> {
         if self.volume.as_ref().is_some_and(|given| given.parse::<VolumeId>().is_ok()) {
             return Ok(0);
         }
-        let check = |volume: VolumeId| match catalog::newest_index(&self.bucket, volume)? {
-            Some(index) => check_objects(&self.bucket, &index, &mut steps(self.progress)),
+        let mut check = |volume: VolumeId| match catalog::newest_index(&self.bucket, volume)? {
+            Some(index) => check_objects(&self.bucket, &index, &mut *report),
             None => Ok(0),
         };
         // Its backup, or a snapshot, may be deleted meanwhile.
-        let check = |volume| check(volume).or_else(|_| check(volume));
+        let mut check = |volume| check(volume).or_else(|_| check(volume));
         let (history, _) = crate::names::history(Some(&self.control), &self.bucket)?;
         let earlier = history.of(name).lineage(id).into_iter().filter(|volume| *volume != id);
         earlier

@@ -66,10 +66,12 @@ fn until_freed(
 ) -> Deleted {
     let begun = runtime::now();
     let (mut told, mut took) = (begun, Duration::ZERO);
+    let mut named = Vec::new();
     while waited_for(&used) && begun.age() < FREED_WITHIN && !progress.is_cancelled() {
-        if told.age() >= REPORT_EVERY {
-            progress.say(&Deleted::new(&used).to_string());
-            told = runtime::now();
+        let Deleted { name, holding, .. } = Deleted::new(&used);
+        if told.age() >= REPORT_EVERY && holding != named {
+            progress.say(&format!("waiting for {} to free the space of {name}", holding.join(" ")));
+            (told, named) = (runtime::now(), holding);
         }
         rest(took);
         let asked = runtime::now();

@@ -246,7 +246,7 @@ impl Session<'_> {
     }
 
     pub fn rows<const N: usize>(&mut self, query: &str) -> anyhow::Result<Vec<[String; N]>> {
-        self.rows_showing(query, "waiting for a statement")
+        self.rows_showing(query, "one of Sixfold's own queries is still running")
     }
 
     /// The same with a line of progress that says what takes so long.
