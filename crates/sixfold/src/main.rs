@@ -12,6 +12,8 @@ mod output;
 use std::io;
 use std::process::ExitCode;
 
+use installation::access::REFUSED_IDENTITY;
+
 fn main() -> ExitCode {
     let words = Vec::from_iter(std::env::args_os());
     let cli = match cli::parse(words.clone()) {
@@ -23,11 +25,27 @@ fn main() -> ExitCode {
     match delegation::run(&words, cli.command) {
         Ok(code) => code,
         Err(error) => {
-            let message = format!("sixfold: {error:#}{}", advice(&error));
+            let message =
+                refused_identity(&error).unwrap_or_else(|| format!("{error:#}{}", advice(&error)));
+            let message = format!("sixfold: {message}");
             telemetry::say_last(admin::limited::adapted(&message));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Explains a control plane that seems not to answer because it has refused the caller's certificate. In TLS 1.3, that
+/// refusal follows the handshake, so the caller may see only that its first write fails.
+fn refused_identity(error: &anyhow::Error) -> Option<String> {
+    let cause = error.chain().find_map(|cause| cause.downcast_ref::<registry::Error>())?;
+    let registry::Error::Unreachable { address, reason } = cause else { return None };
+    let signs = ["Broken pipe", "rejected this certificate", "received fatal alert"];
+    let was_refused = tls::installed().is_some() && signs.iter().any(|sign| reason.contains(sign));
+    was_refused.then(|| {
+        format!(
+            "{REFUSED_IDENTITY} (the control plane at {address} has ended the connection: {reason})"
+        )
+    })
 }
 
 /// What to do about a failure whose own message does not say.

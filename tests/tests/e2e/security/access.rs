@@ -237,6 +237,11 @@ fn revocation_ends_open_connections(target: &Target<'_>) -> Result<()> {
     target.revoke("operator/leaver", 2)?;
     ensure!(link.call(&Message::ListSegments).is_err_and(|error| error.refusal().is_none()));
     ensure!(target.request(&http, "control", "GET /status")? == Verdict::Unknown);
+    let identity = leaver.directory().to_str().context("UTF-8")?;
+    let refused = target.cluster.try_sixfold(&["volume", "list", "--tls", identity])?;
+    let said = String::from_utf8(refused.stderr)?;
+    ensure!(said.starts_with("sixfold: ") && said.contains("revoked"), "{said}");
+    ensure!(!said.contains("does not answer"), "{said}");
     target.link(Some(&target.issue("operator/leaver")?))?.call(&Message::ListSegments)?;
     Ok(())
 }

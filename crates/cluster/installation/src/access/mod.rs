@@ -10,3 +10,4 @@ pub use people::{Holder, NEVER, connect, grant, holders, revoke, revoke_if_perso
 pub use rules::{RulesInUse, RulesOnHost, check_rules, read_rules, rules_in_use, set_rules};
 
 pub use crate::client::commands::{CommandJob, RemoteCommand, run_remotely, runs_commands};
+pub use crate::client::remote::REFUSED_IDENTITY;

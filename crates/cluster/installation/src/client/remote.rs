@@ -18,6 +18,9 @@ use ureq::http::Response;
 use super::report::{HOST_PORT, HostReport};
 use crate::host::plan::Host;
 
+/// The likely cause when a peer ends a connection right after the TLS handshake, and what to do about it.
+pub const REFUSED_IDENTITY: &str = "your certificate was probably revoked, has expired or is from a replaced CA; \
+    ask an administrator for a new identity";
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const READ_WITHIN: Duration = Duration::from_secs(15);
 /// A change may have to wait for a service to stop.
@@ -122,8 +125,7 @@ impl RemoteHost {
             let was_turned_away = matches!(&error, ureq::Error::Io(error) if [BrokenPipe, ConnectionReset].contains(&error.kind()));
             let message = match was_turned_away || error.to_string().to_ascii_lowercase().contains("certificate") {
                 true => format!(
-                    "{name} has ended the connection ({error}); if this identity's certificate is revoked, has expired or is \
-                     from a replaced CA, ask an administrator for a new one"
+                    "{REFUSED_IDENTITY} ({name} has ended the connection: {error})"
                 ),
                 false => message,
             };
