@@ -197,7 +197,7 @@ pub(crate) struct DevNodes {
 pub(crate) struct KillArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router`, `control`, or `primary`
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router`, `control`, `agent`, `api`, or `primary`
     /// for the instance that is the writer now.
     pub name: String,
     /// Signal to send.
@@ -215,7 +215,7 @@ It does not wait while the process needs others that are down, or for a region's
 pub(crate) struct StartArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router` or `control`.
+    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router`, `control`, `agent` or `api`.
     pub name: String,
     /// Return as soon as the process exists.
     #[arg(long)]
@@ -228,7 +228,7 @@ pub(crate) struct StartArgs {
 pub(crate) struct NameArgs {
     #[command(flatten)]
     pub dir: DirArg,
-    /// A node (a1 a2 b1 b2 c1 c2), an instance (local-1, local-2...), `router` or `control`.
+    /// A node (a1 a2 b1 b2 c1 c2) or an instance (local-1, local-2...).
     pub name: String,
 }
 
