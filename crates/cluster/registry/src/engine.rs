@@ -33,6 +33,15 @@ impl EngineVersion {
             .of_version(&self.version)
     }
 
+    /// Its spelling in audit records, which scripts read: `PostgreSQL 15`, `mysql 10.11`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn audit_name(&self) -> String {
+        let name =
+            EngineProfile::named(&self.name).map_or(&*self.name, |known| known.version_prefix);
+        format!("{name} {}", self.version)
+    }
+
     /// The port on which the engine usually listens.
     #[must_use]
     pub fn default_port(&self) -> u16 {
@@ -66,10 +75,17 @@ impl Default for EngineVersion {
     }
 }
 
+/// The server and its version, for people: `MariaDB 10.11`, `MySQL 8.4`.
 impl fmt::Display for EngineVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name =
-            EngineProfile::named(&self.name).map_or(&*self.name, |known| known.version_prefix);
+        let name = match EngineProfile::named(&self.name) {
+            None => &*self.name,
+            // MariaDB has no version of one digit, so even an unsupported one is MySQL's.
+            Some(edition) if self.version.find('.').unwrap_or(self.version.len()) < 2 => {
+                edition.title
+            }
+            Some(_) => self.profile().server,
+        };
         write!(f, "{name} {}", self.version)
     }
 }
@@ -101,10 +117,13 @@ mod tests {
         assert_eq!(ours.check_volume("main", &ours), Ok(()));
         for (json, name) in [
             (r#"{"name": "v", "engine_version": "16"}"#, "PostgreSQL 16"),
-            (r#"{"name": "v", "engine": "mysql", "engine_version": "8.4"}"#, "mysql 8.4"),
+            (r#"{"name": "v", "engine": "mysql", "engine_version": "8.4"}"#, "MySQL 8.4"),
+            (r#"{"name": "v", "engine": "mysql", "engine_version": "9.1"}"#, "MySQL 9.1"),
+            (r#"{"name": "v", "engine": "mysql", "engine_version": "10.11"}"#, "MariaDB 10.11"),
         ] {
             let error = ours.check_volume("v", &engine_of(json)).expect_err(name);
             assert!(error.contains(name) && error.contains("runs PostgreSQL 15"), "{error}");
         }
+        assert_eq!(EngineVersion::new("mysql", "10.11").audit_name(), "mysql 10.11");
     }
 }

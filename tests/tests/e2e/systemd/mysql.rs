@@ -41,7 +41,7 @@ fn check_series(installation: &mut Installation, series: &str, home: &Path) -> R
         "sixfold cluster create shop --engine mysql --engine-version {series} --instances 2 --database app --password-file password"
     );
     let said = refusal(installation, 1, &create)?;
-    ensure!(said.contains(&format!("no host has mysql {series}; install it")), "{said}");
+    ensure!(said.contains(&format!("no host has MySQL {series}; install it")), "{said}");
     install(installation, series, home)?;
     installation.hosts.on(1, &create)?;
 
@@ -85,7 +85,7 @@ fn install(installation: &Installation, series: &str, home: &Path) -> Result<()>
     }
     eventually(|| {
         let listed = installation.hosts.on(1, "sixfold cluster hosts")?;
-        ensure!(listed.matches(&format!("mysql {series}")).count() == 3, "{listed}");
+        ensure!(listed.matches(&format!("MySQL {series}")).count() == 3, "{listed}");
         Ok(())
     })
 }

@@ -136,7 +136,7 @@ fn of_cluster(cluster: &ClusterRecord) -> Value {
 fn of_volume(volume: &VolumeRecord) -> Value {
     json!({
         "name": volume.name,
-        "engine": volume.engine.to_string(),
+        "engine": volume.engine.audit_name(),
         "epoch": volume.epoch,
         "writer": volume.writer,
         "next_writer": volume.switch.as_ref().filter(|switch| switch.epoch == volume.epoch).map(|switch| &switch.to),

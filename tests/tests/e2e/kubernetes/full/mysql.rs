@@ -25,7 +25,7 @@ fn a_cluster_waits_for_an_image_with_its_server_and_outlives_its_writers_pod() -
         })?;
         nodes.step("the command line", || {
             let create = "cluster create other --engine mysql --engine-version 8.4";
-            super::refused(nodes.sh(&format!("{SIXFOLD} {create}")), "mysql 11.8 (MariaDB)")
+            super::refused(nodes.sh(&format!("{SIXFOLD} {create}")), "MariaDB 11.8")
         })?;
         nodes.step("the new image", || {
             nodes.install(&format!("--set image.tag={TAG}"))?;

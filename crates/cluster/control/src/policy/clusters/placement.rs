@@ -74,12 +74,7 @@ impl Fleet<'_> {
         if engines().any(|engine| *engine == cluster.engine) {
             return Ok(());
         }
-        // MariaDB's versions would otherwise pass for later ones of MySQL.
-        let name = |engine: &EngineVersion| match engine.profile() {
-            profile if profile.server == profile.title => engine.to_string(),
-            profile => format!("{engine} ({})", profile.server),
-        };
-        let installed: BTreeSet<String> = engines().map(name).collect();
+        let installed: BTreeSet<String> = engines().map(EngineVersion::to_string).collect();
         Err(invalid(format!(
             "no host has {}; install it and restart the agents, or choose one of: {}",
             cluster.engine,
