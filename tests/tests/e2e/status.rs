@@ -81,6 +81,8 @@ fn an_instance_is_shown_under_one_name_and_answers_to_its_earlier_ones() -> Resu
         ("dev kill replica-1", "sent KILL to local-2 "),
         ("dev start replica-1", "started local-2 "),
         ("replica list", "\nlocal-2 "),
+        ("cluster reboot main replica-1", "rebooted instance local-2\n"),
+        ("cluster modify main --set work_mem=8MB", "modified cluster main: set work_mem to 8MB\n"),
         ("status", "local-2 (replica"),
         ("failover --target writer", "local-1 is the writer of volume main already"),
         ("failover --target nobody", "can be promoted: local-2"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::backups::{Drill, Period, Report, Volume, status};
 use anyhow::ensure;
-use input::{duration, size};
+use input::{duration, plural, size};
 use registry::Client;
 
 use super::args::StatusArgs;
@@ -81,7 +81,11 @@ fn text(report: &Report) -> String {
         }
         let Volume { images, snapshots, .. } = volume;
         let stored = size::format(volume.stored_bytes);
-        let stored = format!("{stored} (images: {images}, snapshots: {snapshots})");
+        let stored = format!(
+            "{stored} in {}, the log and {}",
+            plural(images, "base backup"),
+            plural(snapshots, "snapshot")
+        );
         let is_unread = volume.stored_bytes == 0 && !report.errors.is_empty();
         line("stored", if is_unread { "unknown" } else { &stored });
         line(
@@ -96,7 +100,7 @@ fn text(report: &Report) -> String {
         );
         let Some(archiver) = &volume.archiver else { continue };
         let image = archiver.image_bytes.map(size::format);
-        let image = image.map(|read| format!(", taking an image ({read} so far)"));
+        let image = image.map(|read| format!(", taking a base backup ({read} so far)"));
         line("archiver", &format!("on node {}{}", archiver.node, image.unwrap_or_default()));
         if archiver.held_bytes > 0 && archiver.problem.is_some() {
             line("waiting", &format!("{} of log, on that node", size::format(archiver.held_bytes)));

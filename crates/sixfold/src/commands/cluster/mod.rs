@@ -1,9 +1,10 @@
 //! `sixfold cluster`: creates and changes the clusters that host agents run, and waits for the effect.
 
 pub(crate) mod args;
+mod changes;
 mod declaration;
 mod password;
-mod print;
+pub(crate) mod print;
 mod settings;
 
 use admin::clusters::{self, InstanceChange, free_names};
@@ -103,14 +104,17 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             let change = InstanceChange::request(&control, names, (&set, &unset), &Terminal)?;
             let status =
                 if target.no_wait { change.status } else { change.wait(&control, &Terminal)? };
+            let instance = instance_name(&status.cluster, &part);
+            changes::announce(
+                &target,
+                &changes::instance_modified(&target, instance, &set, &unset),
+            )?;
             print::cluster(&control, &status, None, target.of.list.json)
         }
         ClusterCommand::RemoveInstance(InstanceArgs { target, part }) => {
             change(&target, ClusterUpdate::RemoveInstance(part.clone()), Some(&part))
         }
-        ClusterCommand::Reboot(InstanceArgs { target, part }) => {
-            change(&target, ClusterUpdate::Reboot(part.clone()), Some(&part))
-        }
+        ClusterCommand::Reboot(InstanceArgs { target, part }) => reboot(&target, &part),
         ClusterCommand::SetEndpoint { endpoint, members, exclude, replicas_only } => {
             let target = EndpointTarget::Custom { replicas_only, members, excluded: exclude };
             let (name, options) = (endpoint.part, registry::EndpointEdits::default());
@@ -159,6 +163,22 @@ fn change(target: &Target, change: ClusterUpdate, instance: Option<&str>) -> any
     finish(&control, target, Some(status), instance)
 }
 
+/// The name under which an instance is shown, whichever of its names was given.
+fn instance_name<'a>(cluster: &'a ClusterRecord, given: &'a str) -> &'a str {
+    cluster.instance(given).map_or(given, |instance| &instance.name)
+}
+
+fn reboot(target: &Target, instance: &str) -> anyhow::Result<()> {
+    let (control, update) = (connect(&target.of.list)?, ClusterUpdate::Reboot(instance.to_owned()));
+    let status = control.update_cluster(&target.of.name, vec![update])?;
+    let status = settle(&control, target, Some(status), Some(instance))?;
+    if let Some(status) = &status {
+        let instance = instance_name(&status.cluster, instance);
+        changes::announce(target, &changes::rebooted(target, instance))?;
+    }
+    show(&control, target, status)
+}
+
 /// Waits for a request's effect, unless told not to, and prints the cluster. That is `None` once it is gone.
 fn finish(
     control: &Client,
@@ -166,13 +186,25 @@ fn finish(
     status: Option<ObservedCluster>,
     only: Option<&str>,
 ) -> anyhow::Result<()> {
-    let name = &target.of.name;
-    let status = match status {
+    show(control, target, settle(control, target, status, only)?)
+}
+
+fn settle(
+    control: &Client,
+    target: &Target,
+    status: Option<ObservedCluster>,
+    only: Option<&str>,
+) -> anyhow::Result<Option<ObservedCluster>> {
+    match status {
         Some(status) if !target.no_wait => {
-            clusters::wait_until_settled(control, status, only, &Terminal)?
+            clusters::wait_until_settled(control, status, only, &Terminal)
         }
-        status => status,
-    };
+        status => Ok(status),
+    }
+}
+
+fn show(control: &Client, target: &Target, status: Option<ObservedCluster>) -> anyhow::Result<()> {
+    let name = &target.of.name;
     match status {
         Some(status) => print::cluster(control, &status, None, target.of.list.json),
         None if target.of.list.json => {

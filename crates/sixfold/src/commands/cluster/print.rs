@@ -6,6 +6,7 @@ use admin::clusters::{Reasons, to_json};
 use admin::declarations::{self, Effect};
 use admin::operation::{Record, Records};
 use admin::records::login::Login;
+use input::plural;
 use registry::pooling::Usage;
 use registry::sizes::{class_of, shortfall};
 use registry::{
@@ -24,15 +25,15 @@ fn addresses(endpoint: &EndpointRecord) -> Vec<String> {
 }
 
 /// By its DNS name if it has one.
-fn shown(cluster: &ClusterRecord, endpoint: &EndpointRecord) -> String {
+pub(crate) fn shown_endpoint(cluster: &ClusterRecord, endpoint: &EndpointRecord) -> String {
     cluster.dns_address(endpoint).unwrap_or_else(|| addresses(endpoint).join(","))
 }
 
 fn pool(endpoint: &EndpointRecord) -> String {
     let text = |Usage { clients, waiting, servers, servers_max, .. }| {
-        format!(
-            "{clients} clients, {waiting} waiting, {servers} of {servers_max} server connections"
-        )
+        let clients = plural(clients, "client");
+        let limit = plural(servers_max, "server connection");
+        format!("{clients}, {waiting} waiting, {servers} of {limit}")
     };
     endpoint.options.pool_usage.map(text).unwrap_or_default()
 }
@@ -77,8 +78,6 @@ pub(super) fn cluster(
     }
     let cluster = &status.cluster;
     let mut facts = vec![status.state.as_str().to_owned(), cluster.engine.to_string()];
-    let profile = cluster.engine.profile();
-    facts.extend((profile.server != profile.title).then(|| format!("runs {}", profile.server)));
     facts.extend(cluster.master_name().map(|name| format!("user {name}")));
     facts.extend(Login::of(cluster).database.map(|database| format!("database {database}")));
     facts.extend(cluster.auto_pause_seconds.map(|seconds| format!("pauses after {seconds} s")));
@@ -107,7 +106,9 @@ pub(super) fn cluster(
         out.extend(instance.parameters.iter().map(line));
     }
     let mut rows = vec![row(["endpoint", "addresses", ""])];
-    rows.extend(cluster.endpoints.iter().map(|it| row([&it.name, &shown(cluster, it), &pool(it)])));
+    rows.extend(
+        cluster.endpoints.iter().map(|it| row([&it.name, &shown_endpoint(cluster, it), &pool(it)])),
+    );
     table(&mut out, &rows);
     let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", "class", ""])];
     for (record, it) in cluster.instances.iter().zip(&status.instances) {
@@ -162,8 +163,10 @@ pub(super) fn clusters(all: &[ObservedCluster], as_json: bool) -> anyhow::Result
     }
     let mut rows = vec![row(["cluster", "state", "engine", "instances", "writer endpoint"])];
     for ObservedCluster { cluster, state, instances, .. } in all {
-        let writer =
-            cluster.endpoint(WRITER_ENDPOINT).map(|it| shown(cluster, it)).unwrap_or_default();
+        let writer = cluster
+            .endpoint(WRITER_ENDPOINT)
+            .map(|it| shown_endpoint(cluster, it))
+            .unwrap_or_default();
         let (engine, count) = (cluster.engine.to_string(), instances.len().to_string());
         rows.push(row([&cluster.name, state.as_str(), &engine, &count, &writer]));
     }

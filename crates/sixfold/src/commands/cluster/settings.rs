@@ -6,7 +6,7 @@ use registry::Client;
 
 use super::args::{CreateArgs, ModifyArgs, Settings, Target};
 use super::password::read_password;
-use super::{declaration, print};
+use super::{changes, declaration, print};
 use crate::output::say;
 
 fn settings(args: &Settings) -> anyhow::Result<clusters::Settings> {
@@ -30,7 +30,7 @@ pub(super) fn create(control: &Client, args: &CreateArgs) -> anyhow::Result<()> 
     options.icu_locale.clone_from(&args.icu_locale);
     options.requires_password = of.list.cluster.deployment()?.is_some();
     options.settings = settings(&args.settings)?;
-    finish(control, &args.target, clusters::create(control, &of.name, &options, &Terminal)?)
+    finish(control, &args.target, clusters::create(control, &of.name, &options, &Terminal)?, None)
 }
 
 pub(super) fn modify(control: &Client, args: &ModifyArgs) -> anyhow::Result<()> {
@@ -41,7 +41,8 @@ pub(super) fn modify(control: &Client, args: &ModifyArgs) -> anyhow::Result<()> 
     if options.settings.declared.as_ref().is_some_and(|new| new.declaration.hba.is_empty()) {
         warn_of_removed_rules(control, name);
     }
-    finish(control, &args.target, clusters::modify(control, name, &options, &Terminal)?)
+    let requested = clusters::modify(control, name, &options, &Terminal)?;
+    finish(control, &args.target, requested, Some(&changes::cluster_modified(args)))
 }
 
 /// A template that has failed leaves an empty file, which removes the rules that keep clients out.
@@ -58,7 +59,12 @@ fn warn_of_removed_rules(control: &Client, name: &str) {
     }
 }
 
-fn finish(control: &Client, target: &Target, requested: Requested) -> anyhow::Result<()> {
+fn finish(
+    control: &Client,
+    target: &Target,
+    requested: Requested,
+    summary: Option<&str>,
+) -> anyhow::Result<()> {
     let generated = requested.generated_password.clone();
     // At once, since the wait may fail or be interrupted.
     if let Some(password) = &generated {
@@ -69,5 +75,8 @@ fn finish(control: &Client, target: &Target, requested: Requested) -> anyhow::Re
     } else {
         clusters::wait_until_in_force(control, requested, &Terminal)?
     };
+    if let Some(summary) = summary {
+        changes::announce(target, summary)?;
+    }
     print::cluster(control, &status, generated.as_deref(), target.of.list.json)
 }

@@ -24,7 +24,9 @@ A replica copies no data and accepts queries within seconds. In an installation,
   sixfold replica list --json | jq '.replicas[] | {name, lag_ms}'
   sixfold replica list --control 10.0.0.1:7300
 
-Lag is the time from a commit on the writer until it is visible on the replica; `-` means unknown.")]
+Lag is the time from a commit on the writer until it is visible on the replica; `-` means unknown.
+The replayed LSN is how far the replica has applied the log. The pids are those of its database server and of
+the Sixfold daemon that runs it. `cache` says whether its pages are cached on disk or in memory.")]
     List(VolumeArgs),
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use admin::status::{Group, GroupMember, Instance, ProcessLine, Report};
 use backup::Time;
-use input::{duration, size};
+use input::{duration, plural, size};
 use quorum::Quorum;
 use registry::{ArchiverStatus, BackupState, DbState, Health, NodeState, ObservedCluster};
 use types::COPIES;
@@ -40,10 +40,6 @@ pub(super) type Answer = Vec<String>;
 fn answer(verdict: &str, reason: &str, more: &[&str]) -> Answer {
     let more = more.iter().map(|line| (*line).to_owned());
     [format!("{verdict}, {reason}")].into_iter().chain(more).collect()
-}
-
-fn counted(count: usize, one: &str, several: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { several })
 }
 
 impl Facts<'_> {
@@ -134,7 +130,7 @@ impl Facts<'_> {
         if quorum::is_fully_replicated(working) {
             let zones =
                 self.report.groups.iter().map(|group| self.by_zone(group, is_complete).len());
-            let zones = counted(zones.min().unwrap_or(0), "zone", "zones");
+            let zones = plural(zones.min().unwrap_or(0), "zone");
             let place = if self.is_local { ", all on this machine" } else { "" };
             let reason = format!("{working} of {COPIES} copies in {zones}{place}");
             return answer("yes", &reason, &[&self.tolerance()]);
@@ -165,7 +161,7 @@ impl Facts<'_> {
                 !zones.contains_key(&None) && zones.values().all(|lost| suffices(all - lost))
             });
             let zone = if outlasts_zone { " or a zone" } else { "" };
-            (spare > 0).then(|| counted(spare, "copy", "copies") + zone)
+            (spare > 0).then(|| plural(spare, "copy") + zone)
         };
         let writes = margin(&|copy| self.takes_writes(copy), quorum::can_write);
         match (writes, margin(&is_complete, quorum::can_recover)) {
@@ -224,7 +220,11 @@ impl Facts<'_> {
         let is_up = |process: &ProcessLine| ["running", "suspect"].contains(&&*process.state);
         if !self.node(node.as_str()).is_none_or(is_up) {
             let reason = format!("node {node}, which backs it up, is down or full");
-            return answer("unknown", &reason, &["another node takes over within a minute"]);
+            return answer(
+                "unknown",
+                &reason,
+                &["if it is down, another takes over within about five seconds"],
+            );
         }
         let Some(complete) = archiver.complete_before_us else {
             return answer(

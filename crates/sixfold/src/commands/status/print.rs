@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use admin::status::{GroupMember, Instance, Report};
-use registry::{DbState, InstanceFitness, InstanceState, NodeState};
+use input::plural;
+use registry::{
+    DbState, InstanceFitness, InstanceState, NodeState, READER_ENDPOINT, WRITER_ENDPOINT,
+};
 
 use super::answers::{ASK_DOCTOR, Facts};
 use crate::cli::groups::{GroupPage, LISTED_MAX};
+use crate::commands::cluster::print::shown_endpoint;
 use crate::output::{row, table};
 
 /// A replica that is less behind has no hold to speak of.
@@ -14,11 +18,7 @@ const HOLD_SHOWN_MS: u64 = 2_000;
 
 /// Whether the cluster is up, safe and backed up; then its endpoints, its instances and what else needs attention.
 pub(super) fn overview(facts: &Facts<'_>, further_notes: Vec<String>) -> String {
-    let Report { volume, endpoints, instances, processes, .. } = facts.report;
-    let addresses = [("writer", &endpoints.writer), ("reader", &endpoints.reader)];
-    let addresses =
-        addresses.iter().filter_map(|(name, at)| Some(format!("{name} {}", at.as_ref()?)));
-    let addresses = addresses.collect::<Vec<_>>().join(", ");
+    let Report { volume, instances, processes, .. } = facts.report;
     let describe = |instance: &Instance| {
         // Only the control plane knows the roles.
         let role = volume.id.as_ref().map(|_| format!("{}, ", instance.role));
@@ -53,7 +53,7 @@ pub(super) fn overview(facts: &Facts<'_>, further_notes: Vec<String>) -> String 
         ("up:", up),
         ("safe:", safe),
         ("backed up:", backed_up),
-        ("endpoints:", vec![addresses]),
+        ("endpoints:", endpoints(facts)),
         ("instances:", instances.iter().map(describe).collect()),
         ("notes:", notes),
         ("next:", Vec::from_iter(next)),
@@ -63,6 +63,22 @@ pub(super) fn overview(facts: &Facts<'_>, further_notes: Vec<String>) -> String 
         }
     }
     out
+}
+
+/// The writer and reader endpoints as `cluster show` has them. Without the control plane, one address of each is known.
+fn endpoints(facts: &Facts<'_>) -> Vec<String> {
+    let known = &facts.report.endpoints;
+    let line = |(name, address): (&str, &Option<String>)| {
+        let cluster = facts.cluster.map(|status| &status.cluster);
+        let all =
+            cluster.and_then(|cluster| Some(shown_endpoint(cluster, cluster.endpoint(name)?)));
+        let addresses = all.filter(|all| !all.is_empty()).or_else(|| address.clone())?;
+        Some(format!("{name} {addresses}"))
+    };
+    [(WRITER_ENDPOINT, &known.writer), (READER_ENDPOINT, &known.reader)]
+        .into_iter()
+        .filter_map(line)
+        .collect()
 }
 
 /// The volume's log positions, the processes, the copies and the instances.
@@ -162,11 +178,9 @@ fn summary(out: &mut String, report: &Report) {
     }));
     table(out, &rows);
     for (copies, ids) in &by_copies {
-        out.push_str(&format!(
-            "{} of {} groups have {copies} healthy copies",
-            ids.len(),
-            all.len()
-        ));
+        let (groups, healthy) = (plural(all.len(), "group"), plural(copies, "healthy copy"));
+        let verb = if ids.len() == 1 { "has" } else { "have" };
+        out.push_str(&format!("{} of {groups} {verb} {healthy}", ids.len()));
         if !quorum::is_fully_replicated(*copies) {
             let first: Vec<String> = ids.iter().take(LISTED_MAX).map(u32::to_string).collect();
             let more = if ids.len() > LISTED_MAX { ", ..." } else { "" };
@@ -179,8 +193,17 @@ fn summary(out: &mut String, report: &Report) {
 
 /// A table of instances.
 pub(crate) fn instances(out: &mut String, instances: &[Instance]) {
-    let head =
-        ["instance", "role", "endpoint", "server", "daemon", "replayed", "lag", "cache", "state"];
+    let head = [
+        "instance",
+        "role",
+        "address",
+        "server pid",
+        "daemon pid",
+        "replayed LSN",
+        "lag",
+        "cache",
+        "state",
+    ];
     let mut rows = vec![row(head)];
     rows.extend(instances.iter().map(|i| {
         let (pid, daemon) = (optional(i.pid), optional(i.daemon_pid));
@@ -248,6 +271,6 @@ mod tests {
         assert!(shown(groups).contains("0 a2 - healthy 0 b1 - full"), "{}", shown(groups));
         let summed = shown(summary);
         assert!(summed.contains("a2 1 0 0 0 0 0 0 b1 0 1 0 0 0 0 0"), "{summed}");
-        assert!(summed.contains("1 of 1 groups have 5 healthy copies: 0"), "{summed}");
+        assert!(summed.contains("1 of 1 group has 5 healthy copies: 0"), "{summed}");
     }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::cli::ListArgs;
 use crate::cli::groups::GroupPage;
-use crate::output::print_either;
+use crate::output::{print_either, print_result};
 use args::{CreateArgs, NameArgs, ShowArgs, VolumeCommand};
 
 /// Runs a subcommand.
@@ -90,6 +90,9 @@ pub(crate) fn run(command: VolumeCommand) -> anyhow::Result<()> {
             let volume = volumes::find(&control, &args.name)?;
             let (limit, skip) = (args.limit.0, args.skip_unreachable);
             admin::global::set_size_limit(&control, &volume, limit, skip, &Terminal)?;
+            if !args.to.json {
+                print_result(&print::limit_change(&args.name, volume.limit_bytes, limit))?;
+            }
             show(&control, &args.to, &args.name, &GroupPage::default())
         }
         VolumeCommand::Rewind(args) => rewind::run(&args),

@@ -25,7 +25,7 @@ pub(super) fn list(control: &Client, volumes: &[Volume]) -> String {
             &optional(v.live_bytes),
             &size::format(v.file_bytes),
             &size::format(v.log_bytes),
-            &v.limit_bytes.map_or_else(|| "none".to_owned(), size::format),
+            &limit(v.limit_bytes),
         ])
     }));
     let mut out = String::new();
@@ -33,6 +33,19 @@ pub(super) fn list(control: &Client, volumes: &[Volume]) -> String {
     let notices = volumes.iter().filter_map(|of| notice(of.activation.as_ref()?, &of.name));
     out.extend(notices.map(|notice| notice + "\n"));
     out.trim_start().to_owned()
+}
+
+/// What `volume limit` has done.
+pub(super) fn limit_change(name: &str, old: Option<u64>, new: Option<u64>) -> String {
+    if old == new {
+        format!("the size limit of volume {name} is {} already", limit(new))
+    } else {
+        format!("changed the size limit of volume {name} from {} to {}", limit(old), limit(new))
+    }
+}
+
+fn limit(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "none".to_owned(), size::format)
 }
 
 /// One volume, without its groups.

@@ -176,7 +176,7 @@ pub(crate) fn backup(facts: &Facts, findings: &mut Findings) {
                     "the backup of volume {} is on node {node}, which is down or full",
                     volume.name
                 ),
-                "another node takes it over within a minute; run `sixfold doctor` again then",
+                "if it is down, another node takes over within about five seconds; run `sixfold doctor` again then",
             );
             continue;
         }
