@@ -150,6 +150,19 @@ impl<'a> Rotation<'a> {
         Ok(Rotation { hosts, other_location, keys: key.load()? })
     }
 
+    fn has_backup(&self) -> bool {
+        self.hosts.backup().is_some() || self.other_location.is_some()
+    }
+
+    /// Asks for a copy of the new key file.
+    fn remind(&self) {
+        say(if self.has_backup() {
+            "Copy /etc/sixfold/master.key off the hosts again now: if they are lost, only the new key reads the backup."
+        } else {
+            "Copy /etc/sixfold/master.key off the hosts again now: only the new key reads the storage nodes' disks."
+        });
+    }
+
     fn rewrap(&self) -> anyhow::Result<()> {
         self.hosts.rewrap()?;
         let Some(location) = self.other_location else { return Ok(()) };
@@ -176,9 +189,11 @@ impl<'a> Rotation<'a> {
 
     fn retire(mut self) -> anyhow::Result<MasterKeys> {
         let newest = self.keys.only_newest();
-        say(
-            "Keep your copy of the older keys for as long as you keep a backup at an earlier location.",
-        );
+        say(if self.has_backup() {
+            "Keep your copy of the older keys for as long as you keep a backup at an earlier location."
+        } else {
+            "Backup is off. If you still keep an earlier backup, keep your copy of the older keys too."
+        });
         let retired = ids(&self.keys.ids()[1..]);
         self.hand_out(newest.clone())?;
         self.rewrap()?;
@@ -222,9 +237,7 @@ pub fn rotate_on_hosts(
         .introduce(keys, NODES_WITHIN, false)
         .context("the rotation is not finished; `sixfold key retire` finishes it")?;
     if new_key_file.is_none() {
-        say(
-            "Copy /etc/sixfold/master.key off the hosts again now: if they are lost, only the new key reads the backup.",
-        );
+        rotation.remind();
     }
     if keep_old {
         return Ok(rotation.keys);
@@ -241,6 +254,10 @@ pub fn retire_on_hosts(
 ) -> anyhow::Result<MasterKeys> {
     let mut rotation = Rotation::begin(control, other_location)?;
     rotation.introduce(rotation.keys.clone(), timeout, force)?;
-    say(MasterKey::of(&rotation.keys).reminder());
+    if rotation.has_backup() {
+        say(MasterKey::of(&rotation.keys).reminder());
+    } else {
+        rotation.remind();
+    }
     rotation.retire()
 }

@@ -47,9 +47,9 @@ Keep a copy in a safe place: without it, neither the nodes nor the backups can b
   sixfold key rotate --new-key-file new.key     with a key from `sixfold key init` that you have stored safely
   sixfold key rotate --keep-old                 then copy /etc/sixfold/master.key, and run `sixfold key retire`
 
-Without `sixfold init`, it only adds a key to the key file and to the backups: copy the file to every storage host, run
-`sixfold key retire`, and copy it again. With a key command, make that print the new key on its first line, and run
-`sixfold key retire` instead.")]
+In a development cluster, it only adds a key, and `sixfold key retire` removes the old one. The same holds on hosts that
+were set up without `sixfold init`: there, copy the key file to every storage host after each of the two commands.
+With a key command, make that print the new key on its first line, and run `sixfold key retire` instead.")]
     Rotate(RotateArgs),
     /// Finish a rotation: once the newest key opens every node and backup, remove the older keys.
     #[command(after_help = "Examples:

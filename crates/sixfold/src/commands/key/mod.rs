@@ -10,6 +10,7 @@ use args::{EnableArgs, KeyCommand, RetireArgs, RotateArgs};
 use backup::bucket::{Store, rewrap};
 use encryption::source::create_file;
 use encryption::{KeyId, KeySource, MasterKeys};
+use input::plural;
 use installation::keys::{self, Encrypting, Scope};
 use local::Layout;
 use registry::Client;
@@ -29,7 +30,11 @@ pub(crate) fn run(command: &KeyCommand) -> anyhow::Result<()> {
         KeyCommand::Rewrap(args) => {
             let (masters, location) = (source(args)?.load()?, args.location()?);
             let count = rewrap(&Store::open(&location)?, &masters)?;
-            print(&masters, args.json, &format!("rewrapped {count} data keys in {location}"))
+            print(
+                &masters,
+                args.json,
+                &format!("rewrapped {} in {location}", plural(count, "data key")),
+            )
         }
     }
 }
@@ -79,6 +84,11 @@ fn scope(args: &SourceArgs, this_region_only: bool) -> anyhow::Result<Scope> {
     Ok(Scope::development(control, from, &local::controls(&layout, &layout.require()?)[1..]))
 }
 
+/// Whether this is a development cluster, whose nodes all read one key file.
+fn is_local(args: &SourceArgs) -> anyhow::Result<bool> {
+    Ok(args.cluster.deployment()?.is_none())
+}
+
 fn enable(args: &EnableArgs) -> anyhow::Result<()> {
     let control = args.to.cluster.deployment()?;
     let Encrypting { master_keys, nodes_with_unencrypted_files: rewriting, .. } =
@@ -104,7 +114,9 @@ fn rotate(options: &RotateArgs) -> anyhow::Result<()> {
     if !keys::is_kept_by_hosts(args.cluster.join_file().as_deref(), source)? {
         let (path, masters) = keys::add_to_file(source, new_key_file, || scope(args, false))?;
         let (id, path) = (masters.ids()[0], path.display());
-        let next = "copy the file to every storage host and to your safe place, then run `sixfold key retire`";
+        let hosts = if is_local(args)? { "" } else { "every storage host and to " };
+        let next =
+            format!("copy the file to {hosts}your safe place, then run `sixfold key retire`");
         return print(&masters, args.json, &format!("added master key {id} to {path}; {next}"));
     }
     let (control, from) = (args.cluster.deployment()?, args.from.as_ref());
@@ -140,6 +152,9 @@ fn retire(options: &RetireArgs) -> anyhow::Result<()> {
         KeySource::File(path) if left.len() > 1 => {
             format!("{} is read-only, so remove the others where it comes from", path.display())
         }
+        KeySource::File(path) if is_local(args)? => {
+            format!("{} holds no other key", path.display())
+        }
         KeySource::File(path) => format!("copy {} to every storage host", path.display()),
         KeySource::Command(_) => "remove the others from the command's output".to_owned(),
     };
@@ -148,5 +163,5 @@ fn retire(options: &RetireArgs) -> anyhow::Result<()> {
 
 fn print_retired(newest: &MasterKeys, as_json: bool) -> anyhow::Result<()> {
     let id = newest.ids()[0];
-    print(newest, as_json, &format!("only master key {id} opens the nodes and the backup now"))
+    print(newest, as_json, &format!("only master key {id} is needed now; every host has it"))
 }

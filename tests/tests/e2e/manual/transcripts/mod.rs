@@ -1,12 +1,13 @@
 //! The commands in the manual's `console` blocks print what the manual shows.
 //!
 //! [`script`] reads a page's commands, [`session`] runs them against a new local cluster, and [`output`] compares
-//! what they print. With `SIXFOLD_REGENERATE=1`, an output that differs is rewritten.
+//! what they print. With `SIXFOLD_REGENERATE=1`, an output that differs is rewritten, and so is any that shares an id with it.
 
 mod output;
 pub mod script;
 mod session;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -64,7 +65,17 @@ fn run_page(file: &Path, regenerates: bool) -> Result<Vec<String>> {
     let differing = differing.filter(|(command, lines)| !output::matches(&command.output, lines));
     let mut faults = Vec::new();
     if regenerates {
-        let changes: Vec<_> = differing
+        // Outputs that show the same id must come from the same run.
+        let stale_ids: BTreeSet<_> =
+            differing.flat_map(|(command, _)| output::ids(&command.output)).collect();
+        let is_stale = |(command, lines): &(&Command, &Vec<String>)| {
+            !output::matches(&command.output, lines)
+                || output::ids(&command.output).any(|id| stale_ids.contains(id))
+        };
+        let changes: Vec<_> = script
+            .commands()
+            .zip(&printed)
+            .filter(is_stale)
             .map(|(command, lines)| (command, output::keep_omissions(&command.output, lines)))
             .collect();
         if !changes.is_empty() {

@@ -35,6 +35,12 @@ fn is_hexadecimal(word: &str) -> bool {
     word.chars().all(|letter| letter.is_ascii_hexdigit())
 }
 
+/// The ids of keys and volumes in these lines.
+pub fn ids(lines: &[String]) -> impl Iterator<Item = &str> {
+    let words = lines.iter().flat_map(|line| split(line)).map(|(_, word)| word);
+    words.filter(|word| word.len() >= 16 && is_hexadecimal(word))
+}
+
 fn is_value(word: &str) -> bool {
     let is_id = word.len() >= 6 && is_hexadecimal(word);
     let is_key = word.len() >= 32 || (word.len() >= 20 && !word.contains(char::is_lowercase));
