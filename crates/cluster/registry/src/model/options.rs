@@ -168,6 +168,8 @@ options! {
     EndpointOptions, EndpointEdits {
         pooled: bool = flag(keys::POOLED),
 
+        /// Only in a status: no router has reported lately that it listens for it.
+        is_closed: bool = flag("sixfold.closed"),
         /// Only in a status: the connections of its pools.
         pool_usage: Option<Usage> = json("sixfold.pool_usage"),
         /// Only in a status: why its pools refuse clients, if they do.

@@ -7,7 +7,9 @@ use admin::status::{Group, GroupMember, Instance, ProcessLine, Report};
 use backup::Time;
 use input::{duration, plural, size};
 use quorum::Quorum;
-use registry::{ArchiverStatus, BackupState, DbState, Health, NodeState, ObservedCluster};
+use registry::{
+    ArchiverStatus, BackupState, DbState, Health, NodeState, ObservedCluster, WRITER_ENDPOINT,
+};
 use types::COPIES;
 
 use super::print::{is_ready, name_of};
@@ -73,12 +75,16 @@ impl Facts<'_> {
                 &[ASK_DOCTOR],
             );
         }
+        if let Some(answer) = self.cluster.and_then(unreachable) {
+            return answer;
+        }
         let Some(writer) = writer else {
             return answer("yes", "for reads; the writer is in the primary region", &[]);
         };
         let writing = self.fewest(|copy| self.takes_writes(copy));
         if quorum::can_write(writing) {
-            answer("yes", &format!("{} takes writes", name_of(writer)), &[])
+            let takes_writes = || format!("{} takes writes", name_of(writer));
+            answer("yes", &self.cluster.and_then(read_only).unwrap_or_else(takes_writes), &[])
         } else if quorum::can_write(
             self.fewest(|copy| self.takes_writes(copy) || self.is_unseen(copy)),
         ) {
@@ -237,7 +243,8 @@ impl Facts<'_> {
         let ago = duration::in_days(Duration::from_secs(age.as_secs()));
         let reason = format!("as of {ago} ago, in {}", config.url);
         if age <= BACKUP_AGE_MAX {
-            return answer("yes", &reason, &[]);
+            let warnings = archiver.warnings.iter().map(|warning| format!("warning: {warning}"));
+            return answer("yes", &reason, &[]).into_iter().chain(warnings).collect();
         }
         let waiting = format!("{} of log is not backed up yet", size::format(*lag_bytes));
         answer("behind", &format!("only {reason}"), &[&waiting, ASK_DOCTOR])
@@ -295,9 +302,30 @@ fn at_rest(status: &ObservedCluster) -> Option<Answer> {
     }
 }
 
+/// The answer for a cluster that has a ready instance, if some clients still cannot use it.
+fn unreachable(status: &ObservedCluster) -> Option<Answer> {
+    let closed = status.cluster.endpoints.iter().filter(|endpoint| endpoint.options.is_closed);
+    let closed: Vec<&str> = closed.map(|endpoint| endpoint.name.as_str()).collect();
+    let verdict = if closed.contains(&WRITER_ENDPOINT) { "no" } else { "partly" };
+    let reason = status
+        .problem
+        .clone()
+        .or_else(|| Some(format!("no router is listening for the endpoint {}", closed.first()?)))?;
+    Some(answer(verdict, &reason, &[ASK_DOCTOR]))
+}
+
+/// Why one side of a blue/green deployment takes no writes.
+fn read_only(status: &ObservedCluster) -> Option<String> {
+    let options = &status.cluster.options;
+    if options.is_replaced {
+        return Some("for reads; a switchover has replaced it".to_owned());
+    }
+    options.green_of.as_ref().map(|blue| format!("for reads; it is the green copy of {blue}"))
+}
+
 #[cfg(test)]
 mod tests {
-    use registry::BackupConfig;
+    use registry::{BackupConfig, ClusterRecord, EndpointOptions, EndpointRecord, EndpointTarget};
 
     use super::*;
 
@@ -407,6 +435,33 @@ mod tests {
     }
 
     #[test]
+    fn a_ready_writer_is_not_enough_if_clients_cannot_write_to_it() {
+        let (report, health) = (report(&[]), Health::default());
+        let said = |change: &dyn Fn(&mut ObservedCluster)| {
+            let endpoint = |name: &str| EndpointRecord {
+                name: name.to_owned(),
+                target: EndpointTarget::Writer,
+                listeners: Vec::new(),
+                options: EndpointOptions::default(),
+            };
+            let endpoints = ["writer", "reader"].map(endpoint).into();
+            let cluster = ClusterRecord { endpoints, ..ClusterRecord::default() };
+            let (state, instances) = (DbState::Available, Vec::new());
+            let mut status = ObservedCluster { cluster, state, problem: None, instances };
+            change(&mut status);
+            Facts { cluster: Some(&status), ..facts(&report, Some(&health)) }.up().remove(0)
+        };
+        assert_eq!(said(&|_| ()), "yes, local-1 takes writes");
+        assert_eq!(said(&|of| of.problem = Some("no locale".to_owned())), "partly, no locale");
+        let closed = |at: usize| said(&|of| of.cluster.endpoints[at].options.is_closed = true);
+        assert_eq!(closed(0), "no, no router is listening for the endpoint writer");
+        assert_eq!(closed(1), "partly, no router is listening for the endpoint reader");
+        assert!(said(&|of| of.cluster.options.is_replaced = true).starts_with("yes, for reads"));
+        let green = said(&|of| of.cluster.options.green_of = Some("main".to_owned()));
+        assert_eq!(green, "yes, for reads; it is the green copy of main");
+    }
+
+    #[test]
     fn a_backup_counts_only_while_it_is_recent_and_has_no_problem() {
         let report = report(&[("c1", "down", "down")]);
         let said = |is_on: bool, change: &dyn Fn(&mut ArchiverStatus)| {
@@ -416,13 +471,16 @@ mod tests {
             change(&mut archiver);
             let config = is_on.then(|| BackupConfig::new("s3://b".to_owned(), 1));
             let backup = BackupState { config, archivers: vec![archiver] };
-            Facts { backup: Some(&backup), ..facts(&report, None) }.backed_up().remove(0)
+            Facts { backup: Some(&backup), ..facts(&report, None) }.backed_up().join("\n")
         };
         assert_eq!(said(false, &|_| ()), "no, backup is off");
         assert_eq!(said(true, &|_| ()), "yes, as of 2s ago, in s3://b");
+        let warned = said(true, &|of| of.warnings.push("objects were lost".to_owned()));
+        assert!(warned.ends_with("\nwarning: objects were lost"), "{warned}");
         let old = said(true, &|of| of.complete_before_us = Some(NOW.0 - 300_000_000));
-        assert_eq!(old, "behind, only as of 5m ago, in s3://b");
-        assert_eq!(said(true, &|of| of.problem = Some("denied".to_owned())), "failing, denied");
+        assert!(old.starts_with("behind, only as of 5m ago, in s3://b\n"), "{old}");
+        let denied = said(true, &|of| of.problem = Some("denied".to_owned()));
+        assert!(denied.starts_with("failing, denied\n"), "{denied}");
         assert!(said(true, &|of| of.bucket_dangers.push(String::new())).starts_with("failing"));
         assert!(said(true, &|of| of.verify_failed = true).starts_with("failing"));
         assert!(said(true, &|of| of.complete_before_us = None).starts_with("not yet"));

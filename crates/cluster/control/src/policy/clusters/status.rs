@@ -221,6 +221,9 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &ClusterRecord) -> ObservedCluste
                 matches!(listening(fleet, &known.name, listener), Listening::Failed(_));
             (has_failed, fleet.is_out_of_service(&listener.host))
         });
+        let is_open = |listener| matches!(listening(fleet, &known.name, listener), Listening::Open);
+        endpoint.options.is_closed =
+            !endpoint.listeners.is_empty() && !endpoint.listeners.iter().any(is_open);
         match endpoint.listeners.first().map(|listener| listening(fleet, &known.name, listener)) {
             Some(Listening::Failed(why)) => {
                 problem = Some(format!("endpoint {}: {why}", endpoint.name));
