@@ -273,7 +273,7 @@ mod full {
         }
         cluster.refused("volume rewind main-green --undo", "part of a blue/green")?;
         cluster.run("blue-green switchover main")?;
-        assert_eq!(cluster.json("cluster show main")?["instances"][1]["name"], "local-2");
+        assert_eq!(cluster.json("cluster show main")?["instances"][1]["name"], "main-1");
         Ok(())
     }
 

@@ -16,7 +16,7 @@ fn a_command_fails_if_a_later_request_undoes_it() -> Result<()> {
             "modify main --set work_mem=12MB",
             "changed work_mem again",
         ),
-        ("add-instance main", "remove-instance main main-1", "removed local-2"),
+        ("add-instance main", "remove-instance main main-1", "removed main-1"),
         ("stop main", "start main", "started cluster main again"),
         ("reboot main local-1", "stop main", "stopped cluster main"),
     ] {

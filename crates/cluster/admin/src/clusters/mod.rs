@@ -20,8 +20,6 @@ pub use describe::{to_json, with_failure};
 #[doc(hidden)]
 pub use effect::wait_until_in_force;
 pub use instance_parameters::{InstanceChange, checked_parameters};
-#[doc(hidden)]
-pub use requests::next_local_name;
 pub use requests::{
     CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,
 };

@@ -9,7 +9,7 @@ use registry::pooling::Pooler;
 use registry::sizes::class_edits;
 use registry::{
     Client, ClusterEdits, ClusterRecord, ClusterUpdate, DISCARD_INHERITED, EngineProfile,
-    EngineVersion, InstanceDefinition, Parameters, local_names,
+    EngineVersion, InstanceDefinition, Parameters,
 };
 
 use super::unreadable::drop_unreadable;
@@ -379,21 +379,6 @@ pub fn free_names(control: &Client, cluster: &str, count: usize) -> anyhow::Resu
     let names = (1..1000).map(|number| format!("{start}-{number}"));
     let is_free = |name: &String| all.iter().all(|other| other.cluster.instance(name).is_none());
     Ok(names.filter(is_free).take(count).collect())
-}
-
-/// An unused name that continues `local-1`, `local-2` and so on, if `dev up` has named this cluster's instances.
-#[doc(hidden)]
-pub fn next_local_name(
-    control: &Client,
-    cluster: &ClusterRecord,
-) -> anyhow::Result<Option<String>> {
-    let mut instances = cluster.instances.iter();
-    if !instances.any(|of| of.options.alias.is_some() && local_names::daemon(&of.name) != of.name) {
-        return Ok(None);
-    }
-    let all = control.observe_clusters()?;
-    let is_free = |name: &String| all.iter().all(|other| other.cluster.instance(name).is_none());
-    Ok((2..=u8::MAX).map(|number| format!("local-{number}")).find(is_free))
 }
 
 fn engine(control: &Client, name: &str, options: &CreateOptions) -> anyhow::Result<EngineVersion> {

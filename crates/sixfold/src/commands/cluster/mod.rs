@@ -78,22 +78,21 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::AddInstance { target, instance, az, tier, class, set } => {
             let control = connect(&target.of.list)?;
             let cluster = control.observe_cluster(&target.of.name)?.cluster;
-            let (name, alias) = match instance {
-                Some(name) => (name, None),
-                None => default_names(&control, &cluster)?,
+            let name = match instance {
+                Some(name) => name,
+                None => free_names(&control, &cluster.name, 1)?.concat(),
             };
             let parameters = clusters::checked_parameters(&cluster, &set, &Terminal)?;
             let others = cluster.instances;
             let class = class
                 .as_deref()
                 .or(others.first().filter(|first| Size::of(first).is_some()).map(class_of));
-            let mut spec = InstanceDefinition {
+            let spec = InstanceDefinition {
                 zone: az,
                 tier,
                 parameters,
                 ..clusters::instance_spec(name.clone(), class)?
             };
-            spec.options.alias = alias;
             let request = Request { new_instances: vec![spec], ..Request::default() };
             let (status, _) =
                 request.modify_latest(&FrontEnd::command(&control), &target.of.name, &Terminal)?;
@@ -124,18 +123,6 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             change(&target, ClusterUpdate::RemoveEndpoint(part), None)
         }
     }
-}
-
-/// A new instance's name, and its alias. In a development cluster's `main`, that is the name which scripts may expect.
-fn default_names(
-    control: &Client,
-    cluster: &ClusterRecord,
-) -> anyhow::Result<(String, Option<String>)> {
-    let usual = free_names(control, &cluster.name, 1)?.concat();
-    Ok(match clusters::next_local_name(control, cluster)? {
-        Some(local) => (local, Some(usual)),
-        None => (usual, None),
-    })
 }
 
 fn delete_with_backup(Target { of, .. }: &Target) -> anyhow::Result<()> {
