@@ -29,6 +29,8 @@ fn mysql_loses_nothing_with_its_writers_host_and_is_restarted_when_replaced() ->
         for (series, home) in [("8.4", mysql_8_4_home()?), ("9.7", later)] {
             if home.exists() {
                 check_series(&mut installation, series, &home).context(series)?;
+            } else {
+                eprintln!("left out: MySQL {series}, which `make install-mysql-{series}` installs");
             }
         }
         anyhow::Ok(())
@@ -116,7 +118,7 @@ fn writers_host(installation: &Installation) -> Result<u8> {
 
 /// Replaces `mysqld` by renaming, as a package manager does. The instances come back with a class, and so in scopes.
 fn replace_server(installation: &Installation) -> Result<()> {
-    installation.json(1, "cluster modify shop --class db.t4g.micro")?;
+    installation.json(1, "cluster modify shop --class db.t4g.small")?;
     let mut expected = json!({});
     for instance in instances(installation)? {
         let [host, name] =

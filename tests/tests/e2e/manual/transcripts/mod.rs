@@ -39,8 +39,10 @@ fn run_pages(root: &Path, pages: &[&Path]) -> Result<()> {
     let selection = std::env::var(SELECTION).unwrap_or_default();
     let selected: Vec<_> =
         selection.split([',', ' ']).filter(|name| !name.is_empty()).map(Path::new).collect();
+    let all = self::pages(root)?;
     for page in &selected {
-        ensure!(root.join(page).is_file(), "{SELECTION}: there is no page {}", page.display());
+        let is_known = all.iter().any(|known| known == page);
+        ensure!(is_known, "{SELECTION}: {} is no page with transcripts", page.display());
     }
     let mut faults = Vec::new();
     for page in pages.iter().filter(|page| selected.is_empty() || selected.contains(page)) {
