@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use registry::EngineVersion;
 use serde::Serialize;
 
 use super::holdings::{BACKUP, BACKUP_CLAIM, Holdings, RELEASE, STORE, running};
@@ -95,8 +96,14 @@ pub fn check_own(config: &Config, api: &Kubernetes, holdings: &Holdings) -> Resu
 
 /// It runs each of the image's servers.
 pub fn check_engines(holdings: &Holdings) -> Result<(), Condition> {
-    let installed = admin::engines::all().flat_map(|engine| engine.installed());
-    let installed = BTreeSet::from_iter(installed.map(|engine| engine.to_string()));
+    check_installed(admin::engines::all().flat_map(|engine| engine.installed()), holdings)
+}
+
+fn check_installed(
+    installed: impl Iterator<Item = EngineVersion>,
+    holdings: &Holdings,
+) -> Result<(), Condition> {
+    let installed = BTreeSet::from_iter(installed.map(|engine| engine.audit_name()));
     holdings.engines.difference(&installed).next().map_or(Ok(()), |engine| {
         Err(refused(format!("the image lacks {engine}, which a cluster runs; use an image that has it, or upgrade that cluster first")))
     })
@@ -124,6 +131,15 @@ fn are_apart<'a>(pods: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn engines_are_recognised_as_the_last_release_has_stored_them() {
+        let engines = ["PostgreSQL 15", "mysql 10.11"].map(str::to_owned).into();
+        let holdings = Holdings { engines, ..Holdings::default() };
+        let installed = [EngineVersion::default(), EngineVersion::new("mysql", "10.11")];
+        assert!(check_installed(installed.iter().cloned(), &holdings).is_ok());
+        assert!(check_installed(installed.into_iter().take(1), &holdings).is_err());
+    }
 
     #[test]
     fn the_keys_must_open_every_node() {

@@ -35,7 +35,7 @@ pub struct Holdings {
     pub has_cert_manager: bool,
     /// The node label, and its values where the three zones are.
     pub zones: Option<String>,
-    /// Those of the clusters that have instances.
+    /// Those of the clusters that have instances, in the spelling that earlier releases have stored: `mysql 10.11`.
     pub engines: BTreeSet<String>,
 }
 
@@ -94,7 +94,7 @@ impl Holdings {
             keys.map(|keys| keys.master_keys.clone()).filter(|keys| !keys.is_empty()).collect();
         let clusters =
             control.observe_clusters()?.into_iter().filter(|status| !status.instances.is_empty());
-        self.engines = clusters.map(|status| status.cluster.engine.to_string()).collect();
+        self.engines = clusters.map(|status| status.cluster.engine.audit_name()).collect();
 
         let controls = running(api, &config.namespace, "control");
         let backup =
