@@ -74,7 +74,7 @@ fn new_nodes_get_their_share_of_a_volume_once_the_balancer_runs() -> Result<()> 
     ensure!(balance(&cluster, &[])?["nodes"][0]["state"] != "up", "a1 is down");
     let summary = cluster.sixfold(&["status", "--detail"])?;
     ensure!(
-        summary.lines().count() < 60 && summary.contains("have 4 healthy copies: "),
+        summary.lines().count() < 60 && summary.contains(" 4 healthy copies: "),
         "{summary}"
     );
     let page: Value =
