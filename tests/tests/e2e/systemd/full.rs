@@ -128,6 +128,15 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
         installation.hosts.on(3, "ip route delete unreachable 10.0.0.0/30")?;
         installation.follow("Replace a control host at the same address")?;
         wait_for_hosts(installation, 3)?;
+        let doctor = || installation.hosts.on(1, "sixfold doctor || true");
+        let machine = eventually(|| {
+            let found = doctor()?;
+            ensure!(found.contains("the machine that was host3 held the CA's key"), "{found}");
+            let name = found.split(' ').find(|word| word.starts_with("host3-earlier-"));
+            Ok(name.context("no name")?.to_owned())
+        })?;
+        installation.json(1, &format!("host remove {machine} --erased --yes"))?;
+        ensure!(!doctor()?.contains("the machine that was"));
         // Now the new host's etcd and storage nodes are needed.
         installation.hosts.cut(&[1])?;
         ledger.wait_for_progress(20, PATIENCE)?;

@@ -119,8 +119,7 @@ impl RemoteHost {
         let (name, address) = (&self.name, SocketAddr::new(self.address, HOST_PORT));
         let mut response = response.map_err(|error| {
             let message = format!(
-                "{name} does not answer at {address} ({error}); check that it is up and runs \
-                 sixfold-host, which versions before 0.3 lack"
+                "{name} does not answer at {address} ({error}); check that it is up and runs sixfold-host"
             );
             let was_turned_away = matches!(&error, ureq::Error::Io(error) if [BrokenPipe, ConnectionReset].contains(&error.kind()));
             let message = match was_turned_away || error.to_string().to_ascii_lowercase().contains("certificate") {

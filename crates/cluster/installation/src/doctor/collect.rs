@@ -18,7 +18,7 @@ use crate::client::certificates;
 use crate::client::checkup::{Checkup, now_ms};
 use crate::client::jobs::{self, StoppedJob};
 use crate::client::policy::{self, PolicyStatus};
-use crate::client::remote::{RemoteHost, at_once};
+use crate::client::remote::{RemoteHost, Unanswered, at_once};
 use crate::host::files::INTERNAL_PORTS;
 use crate::host::plan::Plan;
 
@@ -87,6 +87,7 @@ fn common_facts(client: &Client, addresses: &str) -> Facts {
         stopped_jobs: answers.as_ref().map(stopped_jobs).unwrap_or_default(),
         control: answers,
         has_store_trouble,
+        awaits_joins: false,
         control_ports: probe(addresses.split(',').map(own_name).collect()),
         node_ports: BTreeMap::new(),
         hosts: Vec::new(),
@@ -241,6 +242,7 @@ fn add_development(facts: &mut Facts, development: DevelopmentFacts) {
 /// Without the control plane, the join file names the three control hosts.
 fn add_installation(facts: &mut Facts, client: &Client, plan: Option<Plan>) {
     facts.setup = Setup::Installed;
+    facts.awaits_joins = facts.control.is_err() && plan.as_ref().is_some_and(|plan| !plan.has_run);
     let first = plan.map(|plan| plan.hosts).unwrap_or_default();
     let mut hosts =
         facts.control.is_ok().then(|| RemoteHost::all(client).ok()).flatten().unwrap_or_default();
@@ -263,10 +265,7 @@ fn add_installation(facts: &mut Facts, client: &Client, plan: Option<Plan>) {
     }
     if is_administrator() {
         let stored = facts.control.as_ref().ok().and_then(|control| control.policy.as_ref());
-        facts.hosts = at_once(&hosts, |host| Host {
-            name: host.name.clone(),
-            answers: ask_host(host, stored).map_err(|error| format!("{error:#}")),
-        });
+        facts.hosts = at_once(&hosts, |host| host_facts(host, stored));
         add_stopped_jobs(facts, &hosts);
     }
     if let Some(credentials) = tls::installed().filter(|_| facts.answers().next().is_none()) {
@@ -298,6 +297,17 @@ fn ask_policy(host: &RemoteHost, stored: Option<&Policy>) -> anyhow::Result<(Pol
             return Ok((status, lacks_changes));
         }
         std::thread::sleep(POLL_EVERY);
+    }
+}
+
+fn host_facts(host: &RemoteHost, stored: Option<&Policy>) -> Host {
+    let answers = ask_host(host, stored);
+    let silence = answers.as_ref().err().and_then(|error| error.downcast_ref::<Unanswered>());
+    Host {
+        name: host.name.clone(),
+        address: host.address,
+        is_unreachable: silence.is_some_and(|why| why.did_nothing),
+        answers: answers.map_err(|error| format!("{error:#}")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Everything that the checks judge, as plain values.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use admin::nodes::Survey;
 use registry::policy::Policy;
@@ -36,6 +36,8 @@ pub(crate) struct Facts {
     pub control: Result<Control, String>,
     /// Whether it has answered that its store has failed, or lacks records.
     pub has_store_trouble: bool,
+    /// Whether the installation has never had a control plane, because its second host has not joined.
+    pub awaits_joins: bool,
     /// Whether each control process accepts connections, by address.
     pub control_ports: BTreeMap<String, bool>,
     /// The same for the nodes that are known without the control plane, by name; only while it does not answer.
@@ -95,6 +97,22 @@ pub(crate) struct Host {
     pub name: String,
     /// Or why its host service does not answer.
     pub answers: Result<HostAnswers, String>,
+    pub address: IpAddr,
+    /// Whether that is because no connection to it can be made.
+    pub is_unreachable: bool,
+}
+
+impl Host {
+    /// Whether this `HOST:PORT` is on it.
+    pub fn has(&self, address: &str) -> bool {
+        let parts = input::address::split(input::address::without_http(address));
+        parts.is_some_and(|(ip, _)| ip.parse() == Ok(self.address))
+    }
+
+    /// A host's storage nodes are NAME-1, NAME-2 and so on.
+    pub fn has_node(&self, node: &str) -> bool {
+        node.rsplit_once('-').is_some_and(|(host, _)| host == self.name)
+    }
 }
 
 pub(crate) struct HostAnswers {

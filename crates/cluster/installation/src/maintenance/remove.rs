@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin::nodes::evacuate;
 use admin::{Terminal, wait_for};
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use registry::policy::{Exposure, HostFacts};
 use registry::{Client, DOMAIN_DOCUMENT, Duty, HostMark, NodeInfo};
 use system::say;
@@ -48,6 +48,14 @@ pub fn remove_host(control: &Client, name: &str) -> anyhow::Result<()> {
 
 /// The same, with options.
 pub fn retire_host(control: &Client, name: &str, removal: &Removal<'_>) -> anyhow::Result<Removed> {
+    if let Some(key) = earlier_machine(control, name)? {
+        ensure!(
+            removal.is_erased,
+            "{name} has been replaced already; add --erased if its disks have been erased"
+        );
+        control.change_policy(|policy| policy.set(&key, &Exposure::default()))?;
+        return Ok(Removed::default());
+    }
     let (lock, mut removed) = (Lock::take(control)?, Removed::default());
     if !control.host_marks()?.contains(&(name.to_owned(), HostMark::Removed)) {
         let host = RemoteHost::find(control, name)?;
@@ -71,6 +79,13 @@ pub fn retire_host(control: &Client, name: &str, removal: &Removal<'_>) -> anyho
     removed.exposed =
         ROTATIONS.into_iter().filter(|(kind, ..)| exposure.secrets.contains_key(*kind)).collect();
     Ok(removed)
+}
+
+/// `sixfold doctor` calls a machine whose name another has taken `NAME-earlier-TIME`. Returns its name in the policy.
+fn earlier_machine(control: &Client, name: &str) -> anyhow::Result<Option<String>> {
+    let Some((host, time)) = name.rsplit_once("-earlier-") else { return Ok(None) };
+    let key = format!("{host}.earlier-{time}");
+    Ok(control.policy()?.get::<Exposure>(&key).map(|_| key))
 }
 
 /// Revokes the host's certificates, and records which secrets it has had. Returns those that are still in use.

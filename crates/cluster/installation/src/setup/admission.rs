@@ -18,6 +18,7 @@ use crate::host::files::{CONTROL_SERVICES, forget_control_services};
 use crate::host::invitation::Invitation;
 use crate::host::paths::Paths;
 use crate::host::plan::{CONTROL_PORT, Host, Plan, addresses};
+use crate::host::secrets::CA;
 use crate::host::server_ca::now;
 use crate::host::shared_rules::HostRules;
 use crate::maintenance::is_up;
@@ -145,6 +146,10 @@ pub(super) fn adopt(
             "revoking the certificates of the machine that was {name}; unless its disks are erased, see \"A disk in other hands\" in the manual"
         ));
         merged.revoke(earlier);
+        let held_ca = merged.get::<HostFacts>(name).is_some_and(|facts| facts.holds_ca);
+        let held = policy::fingerprints(plan).into_iter().filter(|(kind, _)| held_ca || kind != CA);
+        let secrets = held.filter_map(|(kind, found)| Some((kind, found.into_iter().next()?)));
+        merged.set(&format!("{name}.earlier-{}", now()), &Exposure { secrets: secrets.collect() });
     }
     let was_removed = merged.get::<HostFacts>(name).is_some_and(|facts| facts.address.is_none());
     if was_removed {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use registry::{DbState, EndpointRecord, HostMark, Listener, ObservedCluster};
 
+use super::down_hosts::referral;
 use super::shared::need_control;
 use crate::doctor::facts::{Control, Facts};
 use crate::doctor::finding::{Findings, Level};
@@ -43,6 +44,9 @@ pub(crate) fn endpoints(facts: &Facts, findings: &mut Findings) {
     }
     for ((zone, cause), names) in missing {
         let (what, remedy) = explain(cause);
+        let remedy = referral(facts, |host| zones[zone].contains(host.name.as_str()))
+            .filter(|_| cause == Cause::RouterDown)
+            .unwrap_or_else(|| remedy.to_owned());
         findings.problem(
             Level::Warning,
             format!("in zone {zone}, {what} {}", list(&names)),

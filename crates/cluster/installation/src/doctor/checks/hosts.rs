@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use input::{duration, plural};
 use registry::HostMark;
-use registry::policy::Policy;
 
-use super::shared::{skip_unreached_hosts, start_remedy};
+use super::down_hosts::{is_down, referral};
+use super::shared::{AGENT_SILENT_MS, may_be_control_host, skip_unreached_hosts, start_remedy};
 use crate::client::checkup::Expiry;
 use crate::client::report::{ServiceReport, ServiceState};
 use crate::doctor::facts::{Facts, HostAnswers, Setup};
 use crate::doctor::finding::{Findings, Level};
 
-const AGENT_SILENT_MS: u64 = 10_000;
 /// Restore points and events are dated by different hosts.
 const SKEW_WARNING_MS: u64 = 1_000;
 /// A third of the skew at which the RDS API refuses a signature.
@@ -33,6 +32,7 @@ const UPGRADE: &str = "install the same packages on every host, then run `sixfol
 pub(crate) fn control(facts: &Facts, findings: &mut Findings) {
     if let Err(error) = &facts.control {
         let remedy = match facts.setup {
+            _ if facts.awaits_joins => "run `sixfold join` on the other two hosts",
             _ if facts.has_store_trouble => {
                 "bring back more than half of etcd's members; if the control store has lost records, rebuild it with \
                  `sixfold control recover`, whose --help has the steps"
@@ -48,7 +48,9 @@ pub(crate) fn control(facts: &Facts, findings: &mut Findings) {
     }
     for (address, _) in facts.control_ports.iter().filter(|(_, accepts)| !**accepts) {
         let message = format!("the control process at {address} does not accept connections");
-        findings.problem(Level::Warning, message, start_remedy(facts, "control"));
+        let remedy = referral(facts, |host| host.has(address));
+        let remedy = remedy.unwrap_or_else(|| start_remedy(facts, "control"));
+        findings.problem(Level::Warning, message, remedy);
     }
     if let Ok(control) = &facts.control {
         findings.otherwise(format!("the leader is at {}", control.leader));
@@ -91,12 +93,13 @@ pub(crate) fn services(facts: &Facts, findings: &mut Findings) {
         let name = &agent.host.name;
         let is_removed = control
             .is_some_and(|control| control.marks.contains(&(name.clone(), HostMark::Removed)));
-        if !is_removed && agent.seen_ms_ago.is_none_or(|ms| ms >= AGENT_SILENT_MS) {
+        let is_named = facts.hosts.iter().any(|host| host.name == *name && is_down(facts, host));
+        if !is_removed && !is_named && agent.seen_ms_ago.is_none_or(|ms| ms >= AGENT_SILENT_MS) {
             let message = format!("the agent of {name} sends no heartbeats");
             findings.problem(Level::Warning, message, start_remedy(facts, "agent"));
         }
     }
-    for host in &facts.hosts {
+    for host in facts.hosts.iter().filter(|host| !is_down(facts, host)) {
         match &host.answers {
             Ok(answers) => {
                 for service in &answers.report.services {
@@ -122,18 +125,15 @@ pub(crate) fn services(facts: &Facts, findings: &mut Findings) {
             "run `sysctl net.ipv4.tcp_mtu_probing=1` there, and remove any setting in /etc/sysctl.d that overrides the package's",
         );
     }
-    if facts.setup == Setup::Development || !facts.hosts.is_empty() {
+    if facts.hosts.iter().any(|host| is_down(facts, host)) {
+        if facts.answers().next().is_some() {
+            findings.otherwise("the other hosts' services are running");
+        }
+    } else if facts.setup == Setup::Development || !facts.hosts.is_empty() {
         findings.otherwise("all services are running");
     } else {
         skip_unreached_hosts(facts, findings, "the hosts' services");
     }
-}
-
-/// Without the control plane, only the control hosts are asked.
-fn may_be_control_host(facts: &Facts, name: &str) -> bool {
-    let policy = facts.control.as_ref().ok().and_then(|control| control.policy.as_ref());
-    let control = policy.and_then(Policy::control_hosts);
-    control.is_none_or(|control| control.hosts.iter().any(|host| host.name.as_str() == name))
 }
 
 fn check_restarts(findings: &mut Findings, host: &str, answers: &HostAnswers) {

@@ -4,6 +4,7 @@ use super::facts::{Facts, Setup};
 use super::finding::{Finding, Findings};
 
 mod databases;
+mod down_hosts;
 mod endpoints;
 mod fitness;
 mod hosts;
@@ -17,7 +18,8 @@ mod storage;
 type Check = fn(&Facts, &mut Findings);
 
 /// In the order in which they are printed: causes before their effects.
-const CHECKS: [(&str, Check); 17] = [
+const CHECKS: [(&str, Check); 18] = [
+    ("services", down_hosts::down_hosts),
     ("control", hosts::control),
     ("services", hosts::services),
     ("nodes", storage::nodes),

@@ -106,14 +106,15 @@ fn check_exposures(facts: &Facts, findings: &mut Findings, policy: &Policy) {
             if in_use.any(|fingerprints| fingerprints.contains(fingerprint)) {
                 let (secret, remedy) = rotation(kind);
                 // A suffix says that another machine has the name now.
-                let (host, is_reused) =
-                    removed.split_once('.').map_or((removed, false), |(host, _)| (host, true));
-                let message =
-                    format!("the removed host {host} held {secret}, which is still in use");
-                let erased = format!(
-                    "; or, if its disks have been erased, run `sixfold host remove {host} --erased --yes`"
+                let machine = match removed.split_once('.') {
+                    Some((host, _)) => format!("the machine that was {host}"),
+                    None => format!("the removed host {removed}"),
+                };
+                let message = format!("{machine} held {secret}, which is still in use");
+                let remedy = format!(
+                    "{remedy}; or, if its disks have been erased, run `sixfold host remove {} --erased --yes`",
+                    removed.replace('.', "-")
                 );
-                let remedy = format!("{remedy}{}", if is_reused { "" } else { &erased });
                 findings.problem(Level::Warning, message, remedy);
             }
         }

@@ -1,7 +1,11 @@
 //! What several checks say alike.
 
+use registry::policy::Policy;
+
 use crate::doctor::facts::{Control, Facts, Setup};
 use crate::doctor::finding::Findings;
+
+pub(crate) const AGENT_SILENT_MS: u64 = 10_000;
 
 /// The control plane's answers; without them the check is skipped.
 pub(crate) fn need_control<'a>(facts: &'a Facts, findings: &mut Findings) -> Option<&'a Control> {
@@ -28,9 +32,21 @@ pub(crate) fn skip_unreached_hosts(facts: &Facts, findings: &mut Findings, what:
                 .to_owned()
         }
         Setup::Installed if silent.is_empty() => return,
+        Setup::Installed if silent.len() < facts.hosts.len() => {
+            let checked = Vec::from_iter(facts.answers().map(|(name, _)| name)).join(", ");
+            let silent = silent.join(", ");
+            return findings.skip(format!("{what} checked on {checked}, but not on {silent}"));
+        }
         Setup::Installed => format!("no host service answers on {}", silent.join(", ")),
     };
     findings.skip(format!("{what} not checked: {why}"));
+}
+
+/// Without the control plane, only the control hosts are asked.
+pub(crate) fn may_be_control_host(facts: &Facts, name: &str) -> bool {
+    let policy = facts.control.as_ref().ok().and_then(|control| control.policy.as_ref());
+    let control = policy.and_then(Policy::control_hosts);
+    control.is_none_or(|control| control.hosts.iter().any(|host| host.name.as_str() == name))
 }
 
 /// How to start a process that is down.

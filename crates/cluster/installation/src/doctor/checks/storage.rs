@@ -5,6 +5,7 @@ use quorum::Quorum;
 use registry::{Duty, GroupInfo, NodeState, StallCause};
 use types::COPIES;
 
+use super::down_hosts::referral;
 use super::shared::{need_control, skip_unreached_hosts, start_remedy};
 use crate::client::checkup::Disk;
 use crate::doctor::facts::Facts;
@@ -24,7 +25,9 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
     let Ok(control) = &facts.control else {
         for (name, _) in facts.node_ports.iter().filter(|(_, accepts)| !**accepts) {
             let message = format!("node {name} does not accept connections");
-            findings.problem(Level::Warning, message, start_remedy(facts, name));
+            let remedy = referral(facts, |host| host.has_node(name));
+            let remedy = remedy.unwrap_or_else(|| start_remedy(facts, name));
+            findings.problem(Level::Warning, message, remedy);
         }
         return findings
             .skip("the nodes' states are unknown, since the control plane does not answer");
@@ -69,6 +72,7 @@ pub(crate) fn nodes(facts: &Facts, findings: &mut Findings) {
             }
             _ => (Level::Warning, format!("{}; {replace}", start_remedy(facts, name))),
         };
+        let remedy = referral(facts, |host| host.has_node(name)).unwrap_or(remedy);
         findings.problem(level, message, remedy);
     }
     if survey.status.nodes.len() < COPIES {

@@ -67,7 +67,7 @@ fn healthy_control() -> Control {
 }
 
 fn healthy() -> Facts {
-    let host = |name: &str| {
+    let host = |number: u8| {
         let mut answers = HostAnswers {
             report: HostReport::default(),
             servers: BTreeMap::new(),
@@ -97,7 +97,12 @@ fn healthy() -> Facts {
             not_before: NOW - 165 * DAY,
             not_after: NOW + 200 * DAY,
         }];
-        Host { name: name.to_owned(), answers: Ok(answers) }
+        Host {
+            name: format!("host{number}"),
+            answers: Ok(answers),
+            address: [10, 0, 0, number].into(),
+            is_unreachable: false,
+        }
     };
     Facts {
         setup: Setup::Installed,
@@ -105,9 +110,10 @@ fn healthy() -> Facts {
         now: NOW,
         control: Ok(healthy_control()),
         has_store_trouble: false,
+        awaits_joins: false,
         control_ports: [("there".to_owned(), true)].into(),
         node_ports: BTreeMap::new(),
-        hosts: ["host1", "host2", "host3"].map(host).into(),
+        hosts: [1, 2, 3].map(host).into(),
         releases: BTreeMap::new(),
         local: Checkup::default(),
         stopped_processes: Vec::new(),

@@ -91,6 +91,12 @@ fn a_removed_hosts_secret_is_named_until_no_host_has_it() {
     };
     expect(in_use("old"), &[("policy", Warning, "sixfold key rotate")]);
     expect(in_use("new"), &[]);
+    let replaced = |facts: &mut Facts| {
+        let secrets = [("ca".to_owned(), "old".to_owned())].into();
+        stored(facts).set("host2.earlier-7", &Exposure { secrets });
+        status(facts, 2).secrets.insert("ca".to_owned(), vec!["old".to_owned()]);
+    };
+    expect(replaced, &[("policy", Warning, "host remove host2-earlier-7 --erased --yes")]);
 }
 
 #[test]
@@ -184,4 +190,62 @@ fn an_endpoint_is_to_answer_in_every_zone() {
         control(facts).clusters[0].state = registry::DbState::Stopped;
     };
     check(false, stop, &[]);
+}
+
+/// Nothing answers on host2, which has a control process, an agent, a router and one storage node.
+fn lose_host2(facts: &mut Facts) {
+    add_endpoint(facts, false);
+    facts.open_endpoints.remove("host2");
+    facts.control_ports.insert("10.0.0.2:7300".to_owned(), false);
+    (facts.hosts[1].answers, facts.hosts[1].is_unreachable) = (Err("timeout".to_owned()), true);
+    let Control { survey, agents, .. } = control(facts);
+    agents[1].seen_ms_ago = Some(60_000);
+    let mut node = survey.status.nodes[2].clone();
+    node.name = "host2-1".parse().expect("a name");
+    survey.health.nodes.push((&node).into());
+    survey.status.nodes.push(node);
+}
+
+#[test]
+fn a_host_that_is_down_comes_first_and_the_others_are_still_checked() {
+    let effect = |check| (check, Warning, "see host2 above");
+    let partly = |check| (check, Skipped, "checked on host1, host3, but not on host2");
+    let change = |facts: &mut Facts| {
+        lose_host2(facts);
+        facts.hosts[2].answers.as_mut().expect("it answers").checkup.disks[0].free_bytes = 0;
+    };
+    let expected = [
+        ("services", Warning, "host2 is down"),
+        effect("control"),
+        effect("nodes"),
+        effect("endpoints"),
+        partly("disks"),
+        ("disks", Failure, "host3: /data"),
+        partly("clocks"),
+        partly("certificates"),
+        partly("policy"),
+        partly("versions"),
+    ];
+    expect(change, &expected);
+}
+
+#[test]
+fn a_host_that_is_down_gets_the_remedies_that_can_work() {
+    let first = |change: fn(&mut Facts)| {
+        let mut facts = healthy();
+        lose_host2(&mut facts);
+        change(&mut facts);
+        let finding = all(&facts).remove(0);
+        format!("{} {}", finding.message, finding.remedy.unwrap_or_default())
+    };
+    let text = first(|_| {});
+    assert!(text.contains("address 10.0.0.2") && text.contains("host2 --successor"), "{text}");
+    let text = first(|facts| stored(facts).set(CURRENT, &ControlHosts::default()));
+    assert!(text.contains("host remove host2 --yes") && !text.contains("join.json"), "{text}");
+    let text = first(|facts| facts.control = Err("no leader".to_owned()));
+    assert!(text.contains("host2 is down") && !text.contains("host remove"), "{text}");
+    let text = first(|facts| (facts.control, facts.awaits_joins) = (Err(String::new()), true));
+    assert!(text.contains("host2 has not joined yet"), "{text}");
+    let text = first(|facts| control(facts).agents[1].seen_ms_ago = Some(10));
+    assert!(!text.contains("host2 is down"), "its agent is heard: {text}");
 }
