@@ -151,7 +151,18 @@ mod full {
         };
         let (init, join) =
             ("init --hosts 10.0.0.1,10.0.0.2,10.0.0.3", "join host1/etc/sixfold/join.json");
+        let refused = |outcome: Result<String>, words: &str| -> Result<()> {
+            let said = format!("{:#}", outcome.err().context("it has succeeded")?);
+            ensure!(said.contains(words), "{said}");
+            Ok(())
+        };
+        let on_host = |host, words| sixfold(host, words, "--config", "etc/sixfold/agent.toml");
+        refused(sixfold("host1", "cluster list", "--dir", "sixfold-dev"), "SIXFOLD_TLS")?;
+        refused(set_up("host1", "access grant ann --level read"), "is for root on one of")?;
+        refused(set_up("host2", "join /dev/null"), "is empty")?;
         ensure!(set_up("host1", init)?.contains("10.0.0.2 and 10.0.0.3"));
+        refused(on_host("host1", "cluster create main"), "10.0.0.2 and 10.0.0.3 have not joined")?;
+        refused(set_up("host1", "dns ca"), "this installation has no domain")?;
         set_up("host2", join)?;
         ensure!(set_up("host3", join)?.starts_with("ready"));
         let main = manage("host1", "create main --instances 3 --set shared_buffers=32MB")?;
@@ -201,6 +212,14 @@ mod full {
             std::thread::sleep(Duration::from_millis(500));
         };
         ensure!(answer.trim().parse::<u32>()? > 40, "commits were lost: {answer}");
+        tests::cluster::systemd::eventually(|| {
+            let mut doctor = network.command("host2", &program);
+            doctor.args(["doctor", "--config"]).arg(dir.join("host2/etc/sixfold/agent.toml"));
+            let found = String::from_utf8(doctor.output()?.stdout)?;
+            ensure!(found.starts_with("warning  services      host1 is down"), "{found}");
+            ensure!(found.contains("free space checked on host2, host3, but"), "{found}");
+            Ok(())
+        })?;
         network.mend()?;
         set_up("host3", "services stop")?;
         let left =

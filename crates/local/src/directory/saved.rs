@@ -214,7 +214,16 @@ impl Layout {
     pub fn require(&self) -> anyhow::Result<Saved> {
         let none = || {
             let dir = self.shell_word();
-            format!("there is no cluster in {dir}; start one with `sixfold dev up --dir {dir}`")
+            // A command also comes to the default directory when nothing has selected an installation.
+            let otherwise = if self.dir.ends_with("sixfold-dev") {
+                ". To use an installation instead, set SIXFOLD_TLS to your identity's directory, or set this host up \
+                 with `sixfold init` or `sixfold join`"
+            } else {
+                ""
+            };
+            format!(
+                "there is no cluster in {dir}; start one with `sixfold dev up --dir {dir}`{otherwise}"
+            )
         };
         if !self.saved_file().exists() {
             bail!(none());

@@ -38,7 +38,7 @@ impl LocalHost {
     pub fn read(paths: &Paths) -> anyhow::Result<LocalHost> {
         let file = paths.config("agent");
         let keys = config_file::read(&file).map_err(anyhow::Error::msg);
-        let keys = keys.context("this host is not set up; run `sixfold init` or `sixfold join`")?;
+        let keys = keys.context("this command is for root on one of an installation's hosts, which `sixfold init` or `sixfold join` has set up")?;
         let optional = |key: &str| keys.get(key).and_then(config_file::plain);
         let wrong = |key: &str| format!("{} has no valid `{key}`", file.display());
         let addresses = optional("addresses").unwrap_or_default();

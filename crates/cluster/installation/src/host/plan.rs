@@ -113,6 +113,11 @@ pub(crate) fn read_bytes(file: &Path) -> anyhow::Result<Vec<u8>> {
     File::open(path)
         .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
         .with_context(|| format!("cannot read {}", file.display()))?;
+    let source = if path == file { file.display().to_string() } else { "standard input".into() };
+    ensure!(
+        !bytes.trim_ascii().is_empty(),
+        "{source} is empty; get an invitation or /etc/sixfold/join.json from a control host that is up"
+    );
     Ok(bytes)
 }
 
@@ -136,7 +141,7 @@ impl Plan {
         let name = file.display();
         let wrong = || {
             format!(
-                "{name} is not a join file or an invitation; copy /etc/sixfold/join.json from the first host"
+                "{name} is not a join file or an invitation; copy /etc/sixfold/join.json from a control host"
             )
         };
         let text = input::file::decode(bytes).map_err(anyhow::Error::msg).with_context(wrong)?;

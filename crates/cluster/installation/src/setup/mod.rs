@@ -18,3 +18,5 @@ pub use address::set_address;
 pub use init::init;
 pub use join::join;
 pub use options::{InitOptions, SetupOptions};
+#[doc(hidden)]
+pub use ready::missing_joins;

@@ -1,5 +1,6 @@
 //! Waits until the services of new hosts answer and have registered.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -8,7 +9,8 @@ use system::say;
 
 use crate::client::remote::RemoteHost;
 use crate::client::report::ServiceState;
-use crate::host::plan::Host;
+use crate::host::config_file;
+use crate::host::plan::{Host, Plan};
 
 const READY_WITHIN: Duration = Duration::from_secs(180);
 /// A service that has exited so often is not waited for.
@@ -46,6 +48,22 @@ pub(crate) fn check_services(hosts: &[Host]) -> anyhow::Result<()> {
         }
     }
     waiting.map_or(Ok(()), |problem| bail!(problem))
+}
+
+/// What to do next, if the installation of this join file has no control plane because the other hosts have yet to join.
+#[must_use]
+pub fn missing_joins(join_file: &Path) -> Option<String> {
+    // Two hosts would have been a quorum, so neither of the others has joined.
+    let plan = Plan::read(join_file).ok().filter(|plan| !plan.has_run)?;
+    let keys = config_file::read(&join_file.with_file_name("agent.toml")).ok()?;
+    let own = keys.get("name").and_then(config_file::plain)?;
+    let others = plan.hosts.iter().filter(|host| host.name.as_str() != own);
+    Some(format!(
+        "{} have not joined yet, so there is no control plane; copy {} to them, and run `sixfold join FILE` there. \
+         If you have done that, run `sixfold doctor`",
+        Vec::from_iter(others.map(|host| host.address.to_string())).join(" and "),
+        join_file.display()
+    ))
 }
 
 pub(crate) fn check_registered(control: &Client, hosts: &[Host]) -> anyhow::Result<()> {

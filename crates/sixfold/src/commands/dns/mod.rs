@@ -23,10 +23,12 @@ pub(crate) fn run(args: DnsArgs) -> anyhow::Result<()> {
         }
         Some(DnsCommand::Ca(root)) => {
             let certificate = client_ca(&Paths::new(&root.root)?)?;
-            print_result(&certificate.context(
-                "this host has no domain; run the command on a host of the installation, after \
-                 `sixfold dns enable DOMAIN`",
-            )?)
+            let why = if root.root.join("etc/sixfold/agent.toml").exists() {
+                "this installation has no domain, and so no CA for clients; run `sixfold dns enable DOMAIN` first"
+            } else {
+                "this machine is not a host of an installation; run the command on one of the hosts"
+            };
+            print_result(&certificate.context(why)?)
         }
         Some(DnsCommand::RotateCa { step, root }) => {
             let step = match step {

@@ -2,6 +2,8 @@
 //! and with their environment: root can read more than they can, and on NFS often less.
 
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
@@ -15,7 +17,7 @@ use types::ClusterId;
 
 use super::files::Files;
 use super::values::{Backup, MasterKey};
-use crate::host::paths::service_user;
+use crate::host::paths::{SERVICE_USER, service_user};
 
 /// The object that holds [`Backup::marker`].
 const MARKER: &str = "installation";
@@ -76,6 +78,13 @@ impl Task {
         Ok(String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect())
     }
 
+    /// The backup's directory, if another host has written there first.
+    fn shared_directory(&self) -> Option<&Path> {
+        let Task::CheckBackup { backup, is_first: false, .. } = self else { return None };
+        let Location::Directory(dir) = &backup.location else { return None };
+        Some(dir)
+    }
+
     fn perform(&self) -> anyhow::Result<Vec<KeyId>> {
         match self {
             Task::CheckBackup { backup, owner, is_first } => {
@@ -100,10 +109,26 @@ pub fn perform_task() -> anyhow::Result<String> {
         Task::CheckKey(_) | Task::Rewrap { .. } => true,
     };
     let ids = task.perform().map_err(|error| match user.filter(|_| is_local) {
-        Some(user) => error.context(format!("as user {} (uid {})", user.name, user.uid)),
+        Some(user) => {
+            let advice = task.shared_directory().and_then(|dir| uid_advice(dir, user.uid, &error));
+            let (name, uid, advice) = (&user.name, user.uid, advice.unwrap_or_default());
+            anyhow::anyhow!("as user {name} (uid {uid}): {error:#}{advice}")
+        }
         None => error,
     })?;
     Ok(ids.iter().map(|id| format!("{id}\n")).collect())
+}
+
+/// Names the uid that the services' user needs, if access to a shared directory was denied because it has another.
+fn uid_advice(dir: &Path, own: u32, error: &anyhow::Error) -> Option<String> {
+    let owner = std::fs::metadata(dir).ok()?.uid();
+    let is_denied = format!("{error:#}").contains("Permission denied");
+    (is_denied && owner != own && owner != 0).then(|| {
+        format!(
+            "; the directory belongs to uid {owner}, which the user {SERVICE_USER} needs on every host. On a host \
+             that has not joined yet, run `usermod -u {owner} {SERVICE_USER}`"
+        )
+    })
 }
 
 /// Prints what should be changed about a bucket that has passed the checks.
@@ -163,4 +188,24 @@ fn check_backup(backup: &Backup, owner: Owner, is_first: bool) -> anyhow::Result
         bucket.put(MARKER, backup.marker.clone().into())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denied_directory_names_the_uid_that_owns_it() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        if system::privileges::is_root() {
+            std::os::unix::fs::chown(dir.path(), Some(999), None)?;
+        }
+        let owner = dir.path().metadata()?.uid();
+        let denied = anyhow::Error::from(std::io::Error::from(rustix::io::Errno::ACCESS));
+        let advice = uid_advice(dir.path(), owner + 1, &denied).unwrap_or_default();
+        assert!(advice.contains(&format!("`usermod -u {owner} sixfold`")), "{advice}");
+        assert_eq!(uid_advice(dir.path(), owner, &denied), None);
+        assert_eq!(uid_advice(dir.path(), owner + 1, &anyhow::anyhow!("the disk is full")), None);
+        Ok(())
+    }
 }
