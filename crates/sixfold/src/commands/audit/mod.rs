@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod text;
+mod wording;
 
 use anyhow::Context as _;
 use args::AuditArgs;

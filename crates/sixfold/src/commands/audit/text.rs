@@ -4,12 +4,18 @@
 //! fields alone, and not on the entry's title.
 
 use backup::Time;
+use clap::CommandFactory as _;
 use registry::audit::{Difference, Entry};
+
+use crate::output::printable;
+
+use super::wording;
+use crate::cli::Cli;
 
 /// The steps of one command are at most so far apart.
 const STEPS_WITHIN_US: i64 = 600_000_000;
 /// The fields of a new or deleted thing that the installation has chosen, or that its title repeats.
-const DETAILS: [&str; 15] = [
+const DETAILS: [&str; 16] = [
     "created",
     "endpoints.reader",
     "endpoints.writer",
@@ -17,6 +23,7 @@ const DETAILS: [&str; 15] = [
     "epoch",
     "id",
     "listener",
+    "listeners",
     "phase",
     "process",
     "reboots",
@@ -35,14 +42,24 @@ const DEFAULTS: [(&str, &str); 6] = [
     ("write_forwarding.global", "false"),
     ("write_forwarding.local", "false"),
 ];
+/// The commands whose change the control store calls `cluster modify`.
+const MODIFICATIONS: [&str; 5] =
+    ["modify-instance", "reboot", "remove-endpoint", "remove-instance", "set-endpoint"];
 
 /// `entries` are oldest first.
 pub(super) fn describe(entries: &[Entry]) -> String {
-    let mut joined: Vec<Entry> = Vec::new();
-    for entry in entries {
-        match joined.last_mut().filter(|first| is_step_of(entry, first)) {
-            Some(first) => first.changes.extend(entry.changes.iter().cloned()),
-            None => joined.push(entry.clone()),
+    let (mut joined, root) = (Vec::<Entry>::new(), Cli::command());
+    for entry in entries.iter().map(|entry| wording::with_typed_arguments(entry, &root)) {
+        match joined.last_mut().filter(|first| is_close_to(&entry, first)) {
+            Some(first) if is_step_of(&entry, first) => {
+                first.run = first.run.or(entry.run);
+                first.changes.extend(entry.changes);
+            }
+            Some(first) if is_command_of(&entry, first) => {
+                (first.action, first.run) = (entry.action, entry.run);
+                first.changes.extend(entry.changes);
+            }
+            _ => joined.push(entry),
         }
     }
     joined.iter().flat_map(lines).map(|line| printable(&line) + "\n").collect()
@@ -54,24 +71,43 @@ fn is_step_of(entry: &Entry, first: &Entry) -> bool {
         Some(command) => first.action.starts_with(&format!("{command} ")),
         None => entry.action == first.action && entry.action.contains(" delete "),
     };
-    is_same_action
-        && (&entry.who, &entry.via) == (&first.who, &first.via)
-        && (&entry.cluster, &entry.result) == (&first.cluster, &first.result)
+    is_same_action && entry.result == first.result
+}
+
+/// Whether an entry is the result of the command that has caused the one before it, which has a less telling title.
+fn is_command_of(entry: &Entry, first: &Entry) -> bool {
+    let Some(command) = entry.action.strip_prefix("sixfold ").filter(|_| first.run.is_none())
+    else {
+        return false;
+    };
+    // A refused request has its method and path as its title.
+    if let Some(why) = first.result.strip_prefix("refused: ") {
+        return first.action.contains(" /")
+            && entry.result.starts_with("failed")
+            && entry.result.contains(why);
+    }
+    let is_its_change = match command.strip_prefix("cluster ") {
+        Some(verb) => MODIFICATIONS.contains(&verb) && first.action.starts_with("cluster modify "),
+        None => {
+            command == "failover"
+                && first.action.starts_with("volume modify ")
+                && first.changes.iter().any(|change| change.field.ends_with("writer"))
+        }
+    };
+    is_its_change && entry.result == first.result
+}
+
+/// Whether two entries may belong to one command.
+fn is_close_to(entry: &Entry, first: &Entry) -> bool {
+    (&entry.who, &entry.via, &entry.cluster) == (&first.who, &first.via, &first.cluster)
         && entry.time_us.saturating_sub(first.time_us) <= STEPS_WITHIN_US
 }
 
-/// What people have typed must not pass for further entries, or control the terminal.
-fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
-        .collect()
-}
-
 fn lines(entry: &Entry) -> Vec<String> {
-    let via = entry.via.as_ref().map(|via| format!(" via {via}")).unwrap_or_default();
+    let actor = wording::actor(entry);
     let cluster = entry.cluster.as_ref().map(|name| format!(" [{name}]")).unwrap_or_default();
-    let (time, Entry { who, from, action, result, .. }) = (Time(entry.time_us), entry);
-    let mut lines = vec![format!("{time}  {who}{via} from {from}: {action}{cluster}: {result}")];
+    let (time, Entry { action, result, .. }) = (Time(entry.time_us), entry);
+    let mut lines = vec![format!("{time}  {actor}: {action}{cluster}: {result}")];
     let mut rest = Vec::from_iter(&entry.changes);
     // The shortest first, so that a new cluster includes its instances.
     let mut wholes = Vec::from_iter(entry.changes.iter().filter_map(whole));
@@ -94,7 +130,7 @@ fn whole(change: &Difference) -> Option<(&str, bool)> {
     let (_, path) = change.field.split_once(": ")?;
     let is_name = matches!(
         Vec::from_iter(path.split('.'))[..],
-        ["name" | "identity"] | ["instances", _, "name"]
+        ["name" | "identity"] | ["instances" | "endpoints", _, "name"]
     );
     let last = path.rsplit('.').next()?;
     (is_name && change.old.is_some() != change.new.is_some())
@@ -120,6 +156,7 @@ fn whole_line(prefix: &str, is_new: bool, parts: &[&Difference]) -> String {
     }));
     let (subject, state) =
         (prefix.trim_end_matches([':', ' ', '.']), if is_new { "new" } else { "deleted" });
+    let subject = wording::part(subject).unwrap_or_else(|| subject.to_owned());
     let more = match parts.len() - main.len() {
         0 => String::new(),
         _ if parts.len() == 1 => String::new(),
@@ -130,7 +167,11 @@ fn whole_line(prefix: &str, is_new: bool, parts: &[&Difference]) -> String {
         .to_owned()
 }
 
-fn change_lines(Difference { field, old, new }: &Difference) -> Vec<String> {
+fn change_lines(change: &Difference) -> Vec<String> {
+    if let Some(line) = wording::change(change) {
+        return vec![format!("    {line}")];
+    }
+    let Difference { field, old, new } = change;
     if ["rules: hba", "rules: ident"].contains(&field.as_str()) {
         let rules = [("old", old), ("new", new)].into_iter().flat_map(|(side, text)| {
             let lines = text.iter().flat_map(|text| text.lines());
@@ -193,6 +234,47 @@ mod tests {
                 "cluster main: id: 1 -> 2"
             ]
         );
+    }
+
+    #[test]
+    fn a_command_and_its_change_are_one_entry_in_the_words_of_the_command_line() {
+        let of_ann = |action, result: &str, changes: &[[&str; 3]]| Entry {
+            who: "user/ann at 10.0.0.4".to_owned(),
+            via: Some("admin/api-host1".to_owned()),
+            result: result.to_owned(),
+            run: str::starts_with(action, "sixfold ").then_some(1),
+            ..entry(action, changes)
+        };
+        let size =
+            ["cluster main: instances.a.sixfold.instance_size", "1073741824/2", "8589934592/2"];
+        let text = describe(&[
+            of_ann("cluster modify main", "ok", &[["cluster main: instances.a.reboots", "1", "2"]]),
+            of_ann("sixfold cluster reboot", "ok", &[["part", "-", "a"]]),
+            of_ann("volume modify main", "ok", &[["volume main: next_writer", "-", "b"]]),
+            of_ann("sixfold failover", "ok", &[]),
+            of_ann("POST /clusters/main", "refused: no c", &[]),
+            of_ann("sixfold cluster remove-instance", "failed: no c", &[]),
+            of_ann("cluster modify main", "ok", &[size]),
+            of_ann("sixfold cluster modify", "ok", &[["set", "-", "-"]]),
+            of_ann("sixfold cluster set-endpoint", "ok", &[["part", "-", "web"]]),
+        ]);
+        let lines = text.lines().map(|line| {
+            line.split_once("user/ann at 10.0.0.4 through host1: ").map_or(line, |(_, rest)| rest)
+        });
+        let expected = [
+            "sixfold cluster reboot: ok",
+            "    reboot of instance a of cluster main",
+            "    instance: a",
+            "sixfold failover: ok",
+            "    volume main: next_writer: b",
+            "sixfold cluster remove-instance: refused: no c",
+            "cluster modify main: ok",
+            "    instance a of cluster main: size: 1 GiB and 2 CPUs -> 8 GiB and 2 CPUs",
+            "    --set: given",
+            "sixfold cluster set-endpoint: ok",
+            "    endpoint: web",
+        ];
+        assert_eq!(Vec::from_iter(lines), expected);
     }
 
     #[test]
