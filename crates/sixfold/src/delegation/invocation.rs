@@ -104,16 +104,10 @@ impl Invocation {
         if let Some(id) = self.given.iter().find(|id| !is_allowed(id)) {
             bail!("--{} is only for administrators of the installation", id.replace('_', "-"));
         }
-        let level = if FOR_ADMINISTRATION.iter().any(|id| self.has(id)) {
-            Level::Administer
-        } else {
-            level
-        };
-        ensure!(
-            scope.level >= level,
-            "this `sixfold {command}` needs the level `{}`",
-            level.as_str()
-        );
+        ensure!(scope.level >= level, "`sixfold {command}` needs the level `{}`", level.as_str());
+        if let Some(id) = FOR_ADMINISTRATION.iter().find(|id| self.has(id)) {
+            ensure!(scope.level >= Level::Administer, "--{id} needs the level `administer`");
+        }
         for given in self.clusters() {
             let name = given.trim().to_ascii_lowercase();
             let has_all = scope.covers("*");
@@ -168,8 +162,9 @@ mod tests {
     }
 
     /// Each is about `shop`.
-    const LIMITED: [(&str, Level); 27] = [
+    const LIMITED: [(&str, Level); 29] = [
         ("status shop", Level::Read),
+        ("insight shop --instance shop-2 --since 2h --json", Level::Read),
         ("replica list --cluster shop", Level::Read),
         ("settings show work_mem --cluster shop", Level::Read),
         ("cluster show shop", Level::Read),
@@ -191,6 +186,7 @@ mod tests {
         ),
         ("cluster modify shop --set work_mem=5MB --json", Level::Administer),
         ("cluster modify-instance shop shop-1 --unset work_mem", Level::Administer),
+        ("cluster modify-instance shop shop-1 --class db.t4g.small", Level::Administer),
         ("cluster set-endpoint shop reports --members shop-1", Level::Administer),
         ("cluster remove-endpoint shop reports", Level::Administer),
         ("cluster delete shop --yes", Level::Administer),
@@ -247,6 +243,12 @@ mod tests {
                 || super::super::destination::names_a_directory(&name);
             assert!(entry.audit != table::Audit::Recorded || names_installation, "{name}");
         }
+    }
+
+    #[test]
+    fn a_refusal_names_the_option_that_needs_a_higher_level() {
+        let refusal = check("cluster add-instance shop --set work_mem=5MB", Level::Operate, "shop");
+        assert_eq!(refusal, Err("--set needs the level `administer`".to_owned()));
     }
 
     #[test]

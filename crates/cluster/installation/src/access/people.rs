@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use registry::Client;
 use registry::policy::{Grant, HostCa, Policy, Revocation};
 use registry::scope::Scope;
+use system::say;
 use tls::{Identity, Request};
 
 use super::hosts::{catch_up, name_absent};
@@ -75,6 +76,8 @@ pub fn grant(
     ensure!(valid_for >= Duration::from_secs(60), "--valid-for must be at least a minute");
     let issuer = Issuer::open(paths)?;
     catch_up(&issuer.control)?;
+    let replaces =
+        holders(&issuer.control)?.iter().any(|old| old.grant.identity == identity.to_string());
     let mut request = Request::new(identity.clone());
     (request.valid_for, request.into) = (valid_for, Some(out.join(identity.directory())));
     let (issued, grant) =
@@ -88,6 +91,9 @@ pub fn grant(
             policy.set(&earlier.serial, &Revocation::default());
         }
     })?;
+    if replaces {
+        say(&format!("revoked the earlier identity of {identity}, which the new one replaces"));
+    }
     Ok((issued.dir, Holder { serial, grant }))
 }
 

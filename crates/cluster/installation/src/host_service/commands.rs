@@ -65,7 +65,7 @@ fn scope_of(context: &Context, caller: &Caller) -> anyhow::Result<Option<Scope>>
         (context.control.policy()?, caller.serial.as_deref().unwrap_or_default());
     ensure!(
         !policy.revoked().contains(serial),
-        "the certificate of {} is revoked",
+        "the certificate of {} is revoked; ask an administrator for a new identity",
         name_of(caller)
     );
     match caller.identity.as_ref().map(tls::Identity::role) {

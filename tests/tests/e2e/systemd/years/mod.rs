@@ -101,6 +101,12 @@ fn a_control_host_is_retired_and_nobody_gets_back_in() -> Result<()> {
             ensure!(trail.contains(expected), "no {expected} in:\n{trail}");
         }
 
+        let again = "sixfold access grant bo --level read --out /root";
+        let said = installation
+            .hosts
+            .on(1, &format!("{again}; {again} 2>&1; sixfold access revoke bo"))?;
+        ensure!(said.matches("revoked the earlier identity").count() == 1, "{said}");
+
         let create = as_ann(2, "cluster create shop --set shared_buffers=16MB --password-file -");
         installation.hosts.on(1, &format!("echo her-password | {create}"))?;
         let listed = installation
