@@ -38,6 +38,8 @@ fn a_stock_server_under_a_ledger_is_imported_upgraded_and_exported_with_nothing_
     cluster.sixfold(&[&import[..], &["--cutover"]].concat())?;
     let said = follower.finish()?;
     assert!(!said.contains(PASSWORD), "{said}");
+    let repeated = cluster.try_sixfold(&[&import[..], &["--cutover"]].concat())?;
+    crate::backup::assert_refused(repeated, "was already imported");
     assert_eq!(source.slots()?, 0);
     drop(source);
 

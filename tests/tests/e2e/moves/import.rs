@@ -52,8 +52,20 @@ fn a_source_without_writers_is_imported_by_one_command() -> Result<()> {
     )?;
     cluster.run(&format!("{} --cutover", source.import(18)))?;
     cluster.connect_when_ready()?;
-    assert_eq!(cluster.endpoint("main", "writer")?.sql("select count(*) from item")?, "1000");
-    Ok(())
+    let main = cluster.endpoint("main", "writer")?;
+    assert_eq!(main.sql("select count(*) from item")?, "1000");
+
+    // The same command once more would take this row away.
+    main.sql("insert into item values (0)")?;
+    let cutover = format!("{} --cutover", source.import(18));
+    cluster.refused(&cutover, "was already imported")?;
+    cluster.refused(&cutover.replace(" --replace", ""), "nothing left to do")?;
+    assert_eq!(main.sql("select count(*) from item")?, "1001");
+
+    // An undo returns to a volume that was not imported.
+    cluster.run("volume rewind main --undo")?;
+    cluster.run(&cutover)?;
+    cluster.refused(&cutover, "was already imported")
 }
 
 #[test]

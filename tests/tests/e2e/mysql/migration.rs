@@ -101,6 +101,7 @@ fn import(cluster: &Cluster, stock: &Stock) -> Result<()> {
     ensure!(root.query(accounts)? == source.query(accounts)?);
     ensure!(value(&mut login(cluster.writer_port(), "ann", "pw")?, "SELECT * FROM d.v")? == "2");
     ensure!(root.query("SHOW ALL SLAVES STATUS")?.rows.is_empty(), "it still knows its source");
+    expect_refusal(cluster, &step("--cutover"), "was already imported")?;
     ensure!(!cluster.sixfold(&["volume", "list"])?.contains("loading"));
     Ok(())
 }

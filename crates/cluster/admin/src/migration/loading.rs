@@ -12,7 +12,7 @@ use registry::{CreateVolume, EngineVersion, NameSuffix, Rewind, VolumeInfo, With
 use runtime::Age as _;
 
 use super::clones::{clone, scratch_options};
-use super::outcomes::{Destination, Imported, Outcome, Proof};
+use super::outcomes::{Destination, Imported, Outcome, Proof, Step};
 use crate::engines::EngineRef;
 use crate::scratch::{Scratch, ScratchOptions, wait_for_abandoned};
 use crate::{Progress, volumes};
@@ -137,8 +137,19 @@ impl<'a> Loading<'a> {
     }
 
     /// The copy of an earlier command. One that cannot be continued is deleted.
-    pub fn resume(&self, follower: &dyn Follower<'a>) -> anyhow::Result<Option<Copy<'a>>> {
-        let Some(volume) = self.find()? else { return Ok(None) };
+    pub fn resume(
+        &self,
+        follower: &dyn Follower<'a>,
+        step: Step,
+    ) -> anyhow::Result<Option<Copy<'a>>> {
+        let Some(volume) = self.find()? else {
+            if step == Step::CutOver {
+                let name = self.destination.name;
+                self.progress
+                    .say(&format!("volume {name} has no unfinished import; doing a whole one"));
+            }
+            return Ok(None);
+        };
         let copy = self.start(follower, volume)?;
         if follower.can_resume(&copy.dir)? {
             return Ok(Some(copy));

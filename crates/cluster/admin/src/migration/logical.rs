@@ -75,12 +75,7 @@ impl<'a> Import<'a> {
             return self.check(replaced.as_ref()).map(|(_, bytes)| Outcome::Checked(bytes));
         }
         let resumed =
-            loading.resume(self)?.inspect(|_| loading.progress.say("resuming the import"));
-        if resumed.is_none() && step == Step::CutOver {
-            loading
-                .progress
-                .say(&format!("volume {name} has no unfinished import; doing a whole one"));
-        }
+            loading.resume(self, step)?.inspect(|_| loading.progress.say("resuming the import"));
         let copy = resumed.map_or_else(|| self.begin(replaced.as_ref()), Ok)?;
         if step == Step::CutOver {
             return self

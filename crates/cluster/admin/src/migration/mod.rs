@@ -54,7 +54,7 @@ pub fn import_by(
     context: &Context,
     from: &str,
     destination: Destination<'_>,
-    (step, Method { logical, comparison }): (Step, Method),
+    (step, Method { logical, comparison, .. }): (Step, Method),
     progress: &dyn Progress,
 ) -> anyhow::Result<Outcome> {
     let loading = |engine| Loading { context, engine, destination, progress };
@@ -64,8 +64,7 @@ pub fn import_by(
         if let Some(source) = migration.source(from).transpose()? {
             ensure!(
                 logical.is_none(),
-                "--logical is for PostgreSQL; leave it out, as every import of {} is logical",
-                engine.profile().server
+                "--logical is for PostgreSQL; leave it out, as an import from this kind of server is always logical"
             );
             return replicated::Import { loading: loading(engine), migration, source, comparison }
                 .run(step);

@@ -66,6 +66,8 @@ pub struct Method {
     /// By logical replication. An unfinished import of that kind is continued as one without this.
     pub logical: Option<migrate::logical::Options>,
     pub comparison: Comparison,
+    /// Whether it may replace an imported volume in one step.
+    pub again: bool,
 }
 
 /// When an import that is not physical compares the copy with the source.

@@ -56,7 +56,7 @@ impl<'a> Import<'a> {
         if step == Step::Check {
             return self.inspect(replaced.as_ref()).map(|found| Outcome::Checked(found.bytes));
         }
-        let copy = loading.resume(self)?.map_or_else(|| self.copy(replaced.as_ref()), Ok)?;
+        let copy = loading.resume(self, step)?.map_or_else(|| self.copy(replaced.as_ref()), Ok)?;
         if step == Step::CutOver {
             return self
                 .cut_over(copy, replaced)

@@ -14,7 +14,7 @@ use crate::front_end::FrontEnd;
 use crate::records::backtracks::{self, Backtrack};
 use crate::records::operations::{Delete, Entry, Join, Operation};
 use crate::records::snapshots::{self, Snapshot, Status};
-use crate::records::store;
+use crate::records::{imports, store};
 use crate::refusal::{Field, Reason};
 use crate::volumes::lookup;
 
@@ -216,6 +216,7 @@ fn delete_cluster(
     };
     let decision = mark(request, job)?;
     hand_over(job, &cluster, decision.as_ref())?;
+    imports::forget(control, &cluster.name);
     let history = store::get::<Vec<Backtrack>>(control, &backtracks::key(cluster.id))?;
     Ok(history.map_or(Ok(()), |history| history.delete(control))?)
 }

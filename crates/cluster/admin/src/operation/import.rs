@@ -8,6 +8,7 @@ use runtime::lock;
 use super::conflicts::in_the_way;
 use super::job::{Job, Stop};
 use super::record::Record;
+use super::reimport::Guard;
 use crate::Progress;
 use crate::front_end::FrontEnd;
 use crate::migration::{Comparison, Destination, Method, Outcome, Step, import_by};
@@ -25,6 +26,9 @@ pub fn import(
 ) -> anyhow::Result<Outcome> {
     let name = destination.name;
     migrate::import::check_name(name)?;
+    let guard = (step != Step::Cancel)
+        .then(|| Guard::check(&context, (from, destination), (step, method.again), progress))
+        .transpose()?;
     if step == Step::Check {
         return import_by(&context, from, destination, (step, method), progress);
     }
@@ -39,7 +43,10 @@ pub fn import(
     context.observe(job.live.clone());
     job.publish()?;
     let run = |step, method| import_by(&context, from, destination, (step, method), &job);
-    let mut outcome = job.published(|| run(step, method));
+    let mut outcome = job.published(|| match &guard {
+        Some(guard) => guard.run(&context, || run(step, method)),
+        None => run(step, method),
+    });
     let is_cancelled = outcome.is_err() && job.stop() == Some(Stop::Cancelled);
     if is_cancelled {
         *lock(&job.live.stop) = None;

@@ -3,7 +3,7 @@
 //!
 //! Reading order: `kind` (what an operation is), one file for each of them (`copy`, `rewind`, `upgrade`, `rename`, `join`,
 //! `delete`, `blue_green`) and their list in `kinds`; `record` and `claim` (what is stored); `job` and `run` (carrying one out);
-//! `requests`, `conflicts` and `worker` (what front ends call); `import`.
+//! `requests`, `conflicts` and `worker` (what front ends call); `import` and `reimport`.
 
 pub mod blue_green;
 mod claim;
@@ -16,6 +16,7 @@ mod join;
 mod kind;
 mod kinds;
 mod record;
+mod reimport;
 mod rename;
 mod requests;
 mod rewind;

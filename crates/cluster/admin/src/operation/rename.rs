@@ -9,7 +9,7 @@ use super::kind::{Kind, Retry, Step};
 use crate::Progress;
 use crate::front_end::FrontEnd;
 use crate::records::operations::{Operation, Rename};
-use crate::records::snapshots;
+use crate::records::{imports, snapshots};
 use crate::refusal::{Field, Reason};
 use crate::volumes;
 
@@ -68,7 +68,10 @@ fn rename(request: &Rename, job: &Job<'_>, (): &mut ()) -> anyhow::Result<()> {
             }
             bail!(Pending("the instances to stop".to_owned()))
         }
-        renamed => Ok(renamed.map(drop)?),
+        renamed => {
+            renamed?;
+            Ok(imports::rename(job.control, &cluster.name, &request.to)?)
+        }
     }
 }
 

@@ -6,6 +6,7 @@ pub mod events;
 pub mod group_copies;
 pub mod groups;
 mod ignored;
+pub(crate) mod imports;
 pub mod login;
 pub mod operations;
 pub mod proxies;

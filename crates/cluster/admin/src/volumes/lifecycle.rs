@@ -13,6 +13,7 @@ use crate::Progress;
 use crate::engines::{self, BACKUP_HOOKS};
 use crate::pace::rest;
 use crate::progress::steps;
+use crate::records::imports;
 
 /// A node not heard for longer is away: its part of a deletion is not waited for.
 const AWAY_MS: u64 = 5_000;
@@ -55,6 +56,7 @@ pub fn delete(
 ) -> anyhow::Result<Deleted> {
     let volume = find(control, name)?;
     let used = control.delete_volume(volume.id, &DeleteVolume { force })?;
+    imports::forget(control, name);
     Ok(until_freed(used, || control.volume_use(volume.id), progress))
 }
 

@@ -25,10 +25,11 @@ impl std::fmt::Debug for Source {
   sixfold import --from mysql://admin@db2 --volume wiki
   sixfold import --from mysql://admin@db2 --volume wiki --cutover --compare-again
 
-Copies a whole PostgreSQL cluster physically into a new volume of the same major version. Run it on a host that has the
-PostgreSQL and the extensions that will serve the volume. An interrupted import resumes when it is run again.
+Copies a whole database server into a new volume. Run it on a host that has the server and the extensions that will serve
+the volume. An interrupted import resumes when it is run again, and repeating a finished cutover is refused.
 
-The role needs REPLICATION. Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.
+PostgreSQL is copied physically, and keeps its major version. The role needs REPLICATION.
+Put its password into PGPASSWORD or ~/.pgpass, where `ps` does not show it.
 
 With --logical it copies by logical replication instead: from PostgreSQL 13 or later, also on RDS, Aurora or Cloud SQL,
 into the same or a later version. The role must also be a member of the tables' owners.
@@ -46,6 +47,9 @@ pub(crate) struct ImportArgs {
     /// If that volume exists, move its instances and endpoints to the import, and keep it as NAME.before-N.
     #[arg(long)]
     pub replace: bool,
+    /// Replace even a volume that was imported earlier. Whatever has been written to it since is not in the new import.
+    #[arg(long, requires = "replace")]
+    pub again: bool,
     /// Copy by logical replication, which needs no superuser and no access to the source's files.
     #[arg(long, conflicts_with = "source_stopped")]
     pub logical: bool,
@@ -56,7 +60,8 @@ pub(crate) struct ImportArgs {
     /// With --logical: how many tables to copy, index or compare at once [default: 4].
     #[arg(long, value_name = "N", requires = "logical", value_parser = clap::value_parser!(u8).range(1..=64))]
     pub jobs: Option<u8>,
-    /// Finish the import, provided that the source has stopped writing. It takes over from a running `sixfold import`.
+    /// Finish the import, provided that the source has stopped writing. It takes over from a running `sixfold import`, and
+    /// does a whole import if none has begun.
     #[arg(long, group = "step")]
     pub cutover: bool,
     /// The source was shut down while the import followed it, and has not run since.

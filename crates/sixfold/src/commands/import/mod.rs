@@ -42,7 +42,7 @@ pub(crate) fn run(args: &ImportArgs) -> anyhow::Result<()> {
         context.clone(),
         source,
         destination,
-        (step, Method { logical, comparison }),
+        (step, Method { logical, comparison, again: args.again }),
         &Terminal,
     )? {
         Outcome::Imported(imported) => return serve(args, &context, &imported),
@@ -155,6 +155,14 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
             "Its previous content is kept as {}; `sixfold volume rewind {name} --undo` returns to it.\n",
             previous.name
         );
+        let served = context.control.observe_cluster(name).ok();
+        if let Some(master) = served.and_then(|status| status.cluster.master) {
+            text += &format!(
+                "The source's accounts have replaced the cluster's. To get its master user {} back, run \
+                 `sixfold cluster modify {name} --password-file FILE`.\n",
+                master.name
+            );
+        }
     }
     text += &match (&url, &layout) {
         (Some(url), _) => format!("ready: {url}"),
