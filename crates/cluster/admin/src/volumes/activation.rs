@@ -11,6 +11,8 @@ use super::writer::{has_ready_writer, wait_for_writer};
 use crate::Progress;
 use crate::replication::{as_note, enabled_subscriptions, gap_warning};
 
+/// Ends an entry of [`Activation::held`] that an activation does not start.
+const DISABLED: &str = " (disabled)";
 const ACTIVE_WITHIN: Duration = Duration::from_secs(60);
 /// A ready writer reports within this time, unless it is of a release that does not.
 const REPORT_WITHIN: Duration = Duration::from_secs(15);
@@ -31,7 +33,7 @@ fn subscription(work: &str) -> Option<&str> {
 /// The subscriptions that were enabled when the copy was checked.
 fn enabled(held: &[String]) -> Vec<String> {
     let names = held.iter().filter_map(|work| subscription(work));
-    names.filter(|name| !name.ends_with(" (disabled)")).map(str::to_owned).collect()
+    names.filter(|name| !name.ends_with(DISABLED)).map(str::to_owned).collect()
 }
 
 /// What the subscriptions that are held may miss, as a further line of a message, or nothing.
@@ -141,7 +143,15 @@ fn due(
     if let Some(warning) = gap_warning(&names) {
         progress.warn(&warning);
     }
-    let others = known.held.iter().filter(|work| subscription(work).is_none()).cloned();
+    let others = known.held.iter().filter(|work| subscription(work).is_none());
+    let disabled = Vec::from_iter(others.clone().filter_map(|work| work.strip_suffix(DISABLED)));
+    if !disabled.is_empty() {
+        progress.warn(&format!(
+            "these were disabled when the copy was made, and the activation does not enable them: {}",
+            disabled.join(", ")
+        ));
+    }
+    let others = others.filter(|work| !work.ends_with(DISABLED)).cloned();
     names.iter().map(|name| format!("subscription {name}")).chain(others).collect()
 }
 

@@ -119,7 +119,8 @@ impl Workers for ServerWorkers<'_> {
 
     fn find(&mut self) -> anyhow::Result<Vec<String>> {
         let events = format!(
-            "SET NAMES utf8mb4; SELECT CONCAT('event ', db, '.', name) FROM {} ORDER BY db, name",
+            "SET NAMES utf8mb4; SELECT CONCAT('event ', db, '.', name, IF(status = 'ENABLED', '', ' (disabled)')) \
+             FROM {} ORDER BY db, name",
             self.dialect().sql.events
         );
         let events = self.session.query(&events)?.rows.into_iter().flatten().flatten();

@@ -303,12 +303,16 @@ fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -
     assert_eq!(running(&mut main)?, "ON -");
     main.query(&format!(
         "CREATE DATABASE shop; CREATE EVENT shop.pay ON SCHEDULE EVERY 1 HOUR DO DO 0;
+         CREATE EVENT shop.tick ON SCHEDULE EVERY 1 HOUR DISABLE DO DO 0;
          CREATE USER plain; GRANT EXECUTE ON *.* TO plain;
          CHANGE MASTER TO master_host = '127.0.0.1', master_port = {}, master_user = 'copy'; START SLAVE",
         free_port_pair()?
     ))?;
     let said = rewind(&cluster, "busy")?;
-    assert!(said.contains("held: replication, event shop.pay;"), "{said}");
+    assert!(
+        said.contains("held: replication, event shop.pay, event shop.tick (disabled);"),
+        "{said}"
+    );
     cluster.sixfold(&["volume", "clone", "main", "second"])?;
     cluster.sixfold(&["volume", "clone", "main", "third"])?;
     mariadb::crash(&cluster, "writer")?;
@@ -325,7 +329,8 @@ fn a_mariadb_copy_runs_no_event_and_follows_no_primary_until_it_is_activated() -
     cluster.sixfold(&["dev", "serve", "second", "--port", &port.to_string()])?;
     let mut second = mariadb::connect(port)?;
     assert_eq!(running(&mut second)?, "OFF No");
-    cluster.sixfold(&["volume", "activate", "second"])?;
+    let said = cluster.sixfold(&["volume", "activate", "second"])?;
+    assert!(said.trim_end().ends_with("started: replication, event shop.pay"), "{said}");
     assert_eq!(running(&mut second)?, "ON Yes");
 
     // A cluster has only its own parameters.
