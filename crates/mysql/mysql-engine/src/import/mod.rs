@@ -218,7 +218,7 @@ impl ImportSource for Source {
                 ),
             },
             ("Yes", ..) if lag == Some(0) => "caught up; finish with --cutover".to_owned(),
-            ("Yes", ..) => lag.map_or("held for a comparison".to_owned(), |seconds| {
+            ("Yes", ..) => lag.map_or("paused while a table is compared".to_owned(), |seconds| {
                 format!("{seconds} s behind")
             }),
             (_, "", _) => "connecting".to_owned(),

@@ -21,7 +21,10 @@ use super::dialect::{self, Dialect};
 use super::tables::{Session, listed};
 
 const FORM: &str = "give it as mysql://USER@HOST:PORT, with the password in MYSQL_PWD";
-pub(super) const STILL_WRITTEN: &str = "the source is still being written to; stop its clients or SET GLOBAL read_only = 1 there, and cut over again";
+pub(super) const STILL_WRITTEN: &str = "the source is still being written to; stop its clients, set read_only = 1 and \
+    event_scheduler = OFF there (on RDS and Aurora, in its parameter group), and cut over again";
+const RUNNING_EVENTS: &str = "SELECT CONCAT(event_schema, '.', event_name) FROM information_schema.events \
+    WHERE status = 'ENABLED' AND @@GLOBAL.event_scheduler = 'ON' ORDER BY 1";
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const WAKE_EVERY: Duration = Duration::from_millis(200);
 /// Follows each answer. A number looks the same in every character set.
@@ -410,7 +413,15 @@ impl Session for Remote {
 
 pub(super) fn check_idle(remote: &mut Remote, position: &str) -> Result<()> {
     let open = remote.value("COUNT(*) FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0")?;
-    ensure!(open == "0" && remote.position()? == position, STILL_WRITTEN);
+    if open != "0" || remote.position()? != position {
+        let events = remote.column(RUNNING_EVENTS).unwrap_or_default();
+        ensure!(
+            events.is_empty(),
+            "{STILL_WRITTEN}. These scheduled events still run there: {}",
+            listed(&events)
+        );
+        bail!(STILL_WRITTEN);
+    }
     let prepared = remote.prepared()?;
     ensure!(
         prepared.is_empty(),

@@ -303,7 +303,8 @@ fn replication<'a>(
     name: &str,
 ) -> anyhow::Result<Connection<'a>> {
     Connection::open(context, options, &[("application_name", name), ("replication", "true")]).context(
-        "cannot open a replication connection to the source; the role needs REPLICATION, and pg_hba.conf a `replication` line for this host",
+        "cannot open a replication connection to the source; the role needs REPLICATION, and pg_hba.conf a `replication` line for this host. \
+         RDS, Aurora and Cloud SQL do not allow that, so add --logical for those",
     )
 }
 

@@ -168,7 +168,15 @@ impl Findings {
             &unlogged,
         ));
         let keyless = logged.iter().filter(|table| table.identity == Identity::None);
-        let keyless: Vec<String> = keyless.map(|table| table.name.clone()).collect();
+        let full =
+            session.column(&format!("SELECT {NAME} {published} AND c.relreplident = 'f'"))?;
+        let (incomparable, keyless): (Vec<_>, Vec<_>) =
+            keyless.map(|table| table.name.clone()).partition(|table| full.contains(table));
+        let text = format!(
+            "these tables in database {name} have REPLICA IDENTITY FULL, but a column that cannot be compared, such as a json \
+             or generated one; give each a primary key that is not deferrable"
+        );
+        self.ignorable.extend(naming(&text, &incomparable).map(|text| (Check::Identities, text)));
         let text = format!(
             "these tables in database {name} have no usable replica identity, so their updates and deletions cannot be \
              published; give each a primary key that is not deferrable, or REPLICA IDENTITY FULL if all its columns can be compared"
@@ -242,6 +250,11 @@ impl Findings {
                 "SELECT datname FROM pg_database WHERE NOT datallowconn AND datname <> 'template0' AND NOT {} ORDER BY 1",
                 providers::is_database("datname")
             ),
+        )?;
+        warn(
+            "these roles log in through IAM, which Sixfold lacks; give them passwords after the cutover",
+            "SELECT r.rolname FROM pg_auth_members m JOIN pg_roles r ON r.oid = m.member JOIN pg_roles iam ON iam.oid = m.roleid
+             WHERE iam.rolname = 'rds_iam' AND r.rolcanlogin GROUP BY 1 ORDER BY 1",
         )?;
         warn(
             "subscriptions are left out; create them again",

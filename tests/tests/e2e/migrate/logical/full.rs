@@ -74,6 +74,8 @@ fn the_check_names_everything_at_once_and_changes_nothing() -> Result<()> {
             "public.fleeting",
             "public.hidden",
             "public.documents",
+            "have REPLICA IDENTITY FULL, but",
+            "give them passwords after the cutover: analyst",
         ];
         assert!(!output.status.success() && names.iter().all(|name| said.contains(name)), "{said}");
         assert!(source.leftovers()? == 0 && !has_volume(&cluster, "shop")?);

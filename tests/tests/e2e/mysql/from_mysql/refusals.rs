@@ -77,6 +77,8 @@ fn the_checks_name_what_is_in_the_way() -> Result<()> {
         let said = String::from_utf8(import.command(&["--check"]).output()?.stderr)?;
         let advice = "warning: settings are not imported; give the cluster: --set event_scheduler=OFF --set restrict_fk_on_non_standard_key=OFF\n";
         ensure!(said.ends_with(advice) && said.contains("the host '%': near@10.0.%"), "{said}");
+        let passwordless = said.lines().find(|line| line.contains("have no password"));
+        ensure!(passwordless.is_some_and(|line| line.contains("root@localhost")), "{said}");
         source.query(
             "USE known; CREATE TABLE blobs (b LONGBLOB); INSERT INTO blobs VALUES (X'FF');
              CREATE TABLE documents (j JSON) SELECT JSON_ARRAY(b) AS j FROM blobs",
@@ -101,6 +103,13 @@ fn the_checks_name_what_is_in_the_way() -> Result<()> {
         output(&mut import.command(&["--cancel"]))?;
         import.start(&["--no-compare"])?;
         import.wait_for("caught up")?;
+        source.query(
+            "CREATE EVENT known.tick ON SCHEDULE EVERY 1 DAY DO DO 0; SET GLOBAL event_scheduler = ON;
+             BEGIN; INSERT INTO known.blobs VALUES ('')",
+        )?;
+        let refused = import.cut_over(&["--no-compare"]).err().context("a transaction is open")?;
+        ensure!(refused.to_string().contains("still run there: known.tick"), "{refused}");
+        source.query("ROLLBACK; SET GLOBAL event_scheduler = OFF; DROP EVENT known.tick")?;
         source.query(
             "XA START 'x'; INSERT INTO known.blobs VALUES (''); XA END 'x'; XA PREPARE 'x'",
         )?;

@@ -193,7 +193,14 @@ const CHECKS: Checks = Checks {
         (
             "SELECT CONCAT(User, '@', Host) FROM mysql.user WHERE Host NOT IN ('%', 'localhost') AND account_locked = 'N' \
              AND User NOT LIKE 'rds%'",
-            "these accounts are tied to their clients' addresses, but a server sees that of its router; rename them to the host '%'",
+            "these accounts are tied to their clients' addresses, but a server sees that of its router; before the cutover, \
+             use RENAME USER on the source to give them the host '%'",
+        ),
+        (
+            "SELECT CONCAT(User, '@', Host) FROM mysql.user WHERE authentication_string = '' AND account_locked = 'N' \
+             AND plugin IN ('caching_sha2_password', 'mysql_native_password', 'sha256_password') AND User NOT LIKE 'rds%'",
+            "these accounts have no password, and even those of localhost may admit clients at the cluster's endpoints; \
+             give them one, or lock them",
         ),
         (
             zoned_indexes!(),

@@ -283,7 +283,9 @@ impl Differences {
 /// Options of `sixfold cluster modify`, quoted for a shell.
 fn as_options<'a>(parameters: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
     let option = |(name, value): (&String, &String)| {
-        if value.chars().all(|c| c.is_ascii_alphanumeric() || "_,.:/=+-".contains(c)) {
+        if !value.is_empty()
+            && value.chars().all(|c| c.is_ascii_alphanumeric() || "_,.:/=+-".contains(c))
+        {
             format!("--set {name}={value}")
         } else {
             format!("--set {name}='{}'", value.replace('\'', r"'\''"))
@@ -400,7 +402,8 @@ pub(super) fn compare(
             if needed.is_empty() { needed } else { format!("{needed} (for {tables})") },
         ),
         (
-            "the source has changed these settings, for which a cluster has no parameter, or only with their plugin",
+            "the source has changed these settings, which a cluster lacks unless it loads a plugin that has them; check that \
+             the application does without them",
             found.others.join(", "),
         ),
         (
