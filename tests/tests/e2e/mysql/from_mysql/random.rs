@@ -156,8 +156,14 @@ impl Workload {
     }
 }
 
+/// On a stock 9.7, a `REPLACE` of the parent keeps the child, and its replay deletes that.
+const FAMILY: &str = "CREATE DATABASE known; USE known; CREATE TABLE parent (id INT PRIMARY KEY);
+    CREATE TABLE child (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE);
+    INSERT INTO parent VALUES (1), (2); INSERT INTO child VALUES (1, 1), (2, 2)";
+
 fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
     let port = import.source;
+    login(port, "root", "")?.query(FAMILY)?;
     let create = |seed: &u64| Workload::create(port, *seed, format!("f{seed}"));
     let mut all = seeds.iter().map(create).collect::<Result<Vec<_>>>()?;
     let mut work = |episodes| {
@@ -170,6 +176,7 @@ fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
         work(2)?;
         import.wait_for("caught up and compared")?;
         work(3)?;
+        login(port, "root", "")?.query("REPLACE INTO known.parent VALUES (2)")?;
         let comparison = import.cut_over(&[])?;
         ensure!(comparison["kind"] != "skipped", "{comparison}");
         println!("seeds {seeds:?}: {comparison}");
@@ -178,6 +185,7 @@ fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
     run()
         .with_context(|| all.iter().map(|workload| workload.script.as_str()).collect::<String>())?;
     let mut root = login(port, "root", "")?;
+    root.query("DROP DATABASE known")?;
     all.iter().try_for_each(|workload| {
         Ok(root.query(&format!("DROP DATABASE {}", workload.database)).map(drop)?)
     })
