@@ -233,7 +233,6 @@ async function addAReplicaAndFailOver() {
   await page.keyboard.press("Escape");
   await button("Add replica").and(page.locator("main :focus")).waitFor();
   await press("Add replica");
-  assert.equal(await page.getByLabel("Name").inputValue(), "local-2");
   await page.getByLabel("Name").fill("<b>");
   await page.keyboard.press("Enter");
   await dialog.getByText("`<b>` is not a valid identifier").waitFor();

@@ -55,9 +55,7 @@ export async function withInstances(overview: Overview, cluster: string, size: s
 
 export function addReplica(view: View, done: Done): void {
   const cluster = view.cluster.DBClusterIdentifier;
-  // `sixfold dev up` calls its instances local-1, local-2 and so on, and keeps local-1 for the first.
-  const isLocal = view.members.some((one) => /^local-\d+$/.test(one.DBInstanceIdentifier));
-  const name = isLocal ? nameInput("local", ["local-1", ...instanceNames(view)]) : nameInput(cluster, instanceNames(view));
+  const name = nameInput(cluster, instanceNames(view));
   const size = classChoice(writerClass(view));
   const zone = choice([["", "Any"], ...zoneNames(view).map((one): [string, string] => [one, one])]);
   const run = async () => {
