@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use registry::InstanceState;
 use registry::{
-    Client, ControlStatus, Health, InstanceInfo, NodeState, ObservedCluster, READER_ENDPOINT,
-    StallCause, VolumeInfo, WRITER_ENDPOINT,
+    Client, ControlStatus, DbState, Health, InstanceInfo, NodeState, ObservedCluster,
+    READER_ENDPOINT, StallCause, VolumeInfo, WRITER_ENDPOINT,
 };
 use types::{GroupId, Lsn, NodeId, SegmentId, VolumeId};
 use wire::SegmentReport;
@@ -64,11 +64,31 @@ pub fn of_each_volume(control: &Client, volumes: &[&str]) -> anyhow::Result<Vec<
     let describe = |volume: &&str| {
         let asked = status.volumes.iter().find(|known| known.name == *volume).map(|known| known.id);
         let of_it = status.instances.iter().filter(|told| Some(told.heartbeat.volume) == asked);
-        let instances = of_it.map(instance_line).collect();
+        let mut instances: Vec<_> = of_it.map(instance_line).collect();
+        if let Some(own) = clusters.iter().find(|of| of.cluster.name == *volume) {
+            instances.extend(without_heartbeat(own, &instances));
+        }
         let report = assemble(Some(&status), &answers, volume, processes.clone(), instances);
         with_health(with_replicas(with_clusters(report, &clusters), &replicas), &health, &answers)
     };
     Ok(volumes.iter().map(describe).collect())
+}
+
+/// Lines for the cluster's instances that `known` lacks. Heartbeats are not stored, so a new leader of the control plane
+/// has none from an instance whose host died before the election.
+fn without_heartbeat(status: &ObservedCluster, known: &[Instance]) -> Vec<Instance> {
+    let all = status.cluster.instances.iter().zip(&status.instances);
+    let missing = all.filter(|(record, seen)| {
+        !matches!(seen.state, DbState::Creating | DbState::Deleting)
+            && known.iter().all(|line| line.name != record.process)
+    });
+    let lines = missing.map(|(record, _)| Instance {
+        name: record.process.clone(),
+        endpoint: record.listener.address.to_string(),
+        state: "down".to_owned(),
+        ..Instance::default()
+    });
+    lines.collect()
 }
 
 /// The control plane's status, with all groups of only these volumes.
@@ -376,6 +396,49 @@ mod tests {
             assemble(Some(&status), &Answers::new(), "main", Vec::new(), instances).volume.state
         };
         assert_eq!([shown("ready"), shown("stopped")], ["writable", "no writer"]);
+    }
+
+    #[test]
+    fn an_instance_without_a_heartbeat_is_listed_as_down() {
+        use registry::{ClusterRecord, InstanceOptions, InstanceRecord, InstanceStatus, Listener};
+        let instance = |(name, state): (&str, DbState)| {
+            let address = ([10, 0, 0, 1], 5434).into();
+            let record = InstanceRecord {
+                name: name.to_owned(),
+                process: format!("{name}-daemon"),
+                id: 1,
+                zone: "a".to_owned(),
+                listener: Listener { host: "host1".to_owned(), address, external: false },
+                slot: 0,
+                tier: 1,
+                parameters: registry::Parameters::new(),
+                reboots: 0,
+                transition: None,
+                options: InstanceOptions::default(),
+            };
+            let seen = InstanceStatus {
+                name: name.to_owned(),
+                state,
+                is_writer: false,
+                pending_reboot: false,
+                pending_forwarding: false,
+                lag_ms: None,
+                problem: None,
+            };
+            (record, seen)
+        };
+        let all =
+            [("dead", DbState::Failed), ("up", DbState::Available), ("new", DbState::Creating)];
+        let (records, instances) = all.map(instance).into_iter().unzip();
+        let cluster = ClusterRecord { instances: records, ..ClusterRecord::default() };
+        let status =
+            ObservedCluster { cluster, state: DbState::Available, problem: None, instances };
+        let known = [Instance { name: "up-daemon".to_owned(), ..Instance::default() }];
+        let report = Report { instances: without_heartbeat(&status, &known), ..Report::default() };
+        let lines = with_clusters(report, &[status]).instances;
+        let shown =
+            lines.iter().map(|line| (line.instance_name.as_deref(), &*line.role, &*line.state));
+        assert_eq!(Vec::from_iter(shown), [(Some("dead"), "replica", "down")]);
     }
 
     #[test]
