@@ -191,12 +191,22 @@ mod full {
         let main = run(&dev, "set-endpoint main reports --members more", &[])?;
         let (writer, reports) = (endpoint(&main, "writer")?, endpoint(&main, "reports")?);
         expect(reports, TRUSTED, "select n from t where pg_is_in_recovery()", 7)?;
+        let shown = dev.sixfold(&["cluster", "show", "main"])?;
+        ensure!(shown.contains("members: more") && !shown.contains("no members"), "{shown}");
+        let words = "cluster set-endpoint main reports --exclude more --replicas-only";
+        let shown = dev.sixfold(&Vec::from_iter(words.split(' ')))?;
+        ensure!(shown.contains("warning: endpoint reports has no members"), "{shown}");
         run(&dev, "set-endpoint main reports --exclude more", &[])?;
         expect(reports, TRUSTED, IS_REPLICA, false)?;
 
         run(&dev, "modify main --set max_connections=77", &[])?;
-        until(&dev, "main", "a reboot is due", |it| it["instances"][0]["pending_reboot"] == true)?;
-        let main = run(&dev, "reboot main writer", &[])?;
+        until(&dev, "main", "reboots are due", |it| {
+            (0..2).all(|at| it["instances"][at]["pending_reboot"] == true)
+        })?;
+        let output = dev.try_sixfold(&["cluster", "reboot", "main", "writer", "--json"])?;
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(output.status.success() && said.contains("also need a reboot: more."), "{said}");
+        let main: Value = serde_json::from_slice(&output.stdout)?;
         ensure!(named(&main["instances"], "local-1")?["role"] == "writer", "{main:#}");
         expect(writer, TRUSTED, "show max_connections", "77".to_owned())?;
 

@@ -173,6 +173,9 @@ fn a_client_that_knows_only_names_verifies_the_servers_and_outlives_the_writers_
         ensure!(main["instances"][0]["host"] == "host1", "{main:#}");
         hosts.fetch_ca()?;
         hosts.psql(&target(&main["endpoints"][0])?, "create table ledger ()")?;
+        let show = "cluster show main --config host2/etc/sixfold/agent.toml";
+        let shown = run(&mut hosts.sixfold("host2", show))?;
+        ensure!(shown.contains(WRITER) && shown.contains("10.0.0.1:5432"), "{shown}");
         let main = hosts.manage("cluster set-endpoint main reports --members main-2")?;
         let instance = "host=main-2.instance.db.test port=5434".to_owned();
         for target in [target(&main["endpoints"][2])?, instance] {

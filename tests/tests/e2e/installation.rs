@@ -159,6 +159,11 @@ fn classes_are_reserved_and_enforced_and_clusters_cannot_read_each_other() -> Re
     )?;
     installation.sixfold("cluster reboot two two-1")?;
     assert_eq!(value::<String>(&mut installation.connect("two")?, SETTINGS)?, "512MB 60");
+    let two = installation.sixfold("cluster modify-instance two two-1 --class=db.sixfold")?;
+    let resized = &two["instances"][0];
+    ensure!(resized["class"] == "db.sixfold" && resized["pending_reboot"] == true, "{two:#}");
+    installation.sixfold("cluster reboot two two-1")?;
+    assert_eq!(value::<String>(&mut installation.connect("two")?, SETTINGS)?, "128MB 60");
     ["one", "two"].iter().try_for_each(|name| {
         installation.sixfold(&format!("cluster delete {name} --yes")).map(drop)
     })

@@ -43,6 +43,8 @@ pub(super) struct Entry {
     pub allowed: &'static [&'static str],
     /// Whether it reads or writes the backup.
     pub uses_bucket: bool,
+    /// Whether it needs an answer from an instance's daemon, whose port is open only to the hosts.
+    pub asks_instance: bool,
     pub audit: Audit,
 }
 
@@ -87,6 +89,7 @@ const LOCAL: Entry = Entry {
     clusters: ALL,
     allowed: &[],
     uses_bucket: false,
+    asks_instance: false,
     audit: Audit::Nothing,
 };
 
@@ -114,6 +117,9 @@ pub(super) fn entry(command: &str) -> Option<Entry> {
     Some(match command {
         "status" => limited(Read, SELECTED, &["detail", "groups"]),
         "replica list" => limited(Read, SELECTED, &[]),
+        "insight" => {
+            Entry { asks_instance: true, ..limited(Read, SELECTED, &["instance", "since"]) }
+        }
         "settings show" => limited(Read, VOLUME, &["names"]),
         "cluster list" => limited(Read, Clusters::Filtered, &[]),
         "audit" => {
@@ -135,7 +141,7 @@ pub(super) fn entry(command: &str) -> Option<Entry> {
 
         "cluster create" | "cluster modify" => limited(Administer, NAME, SETTINGS).in_store(),
         "cluster modify-instance" => {
-            limited(Administer, NAME, &["part", "set", "unset"]).in_store()
+            limited(Administer, NAME, &["part", "set", "unset", "class"]).in_store()
         }
         "cluster set-endpoint" | "cluster remove-endpoint" => {
             limited(Administer, NAME, &["part", "members", "exclude", "replicas_only"]).in_store()

@@ -282,9 +282,14 @@ impl Command {
             .context("there is no instance")?;
         let name = format!("application.p{}", below(1 << 30));
         let set = [(name.clone(), "1".to_owned())];
-        let status =
-            InstanceChange::request(&self.control, (MAIN, &instance.name), (&set, &[]), &Traced)?
-                .wait(&self.control, &Traced)?;
+        let status = InstanceChange::request(
+            &self.control,
+            (MAIN, &instance.name),
+            (&set, &[]),
+            None,
+            &Traced,
+        )?
+        .wait(&self.control, &Traced)?;
         let own = Command::staying(&status)
             .into_iter()
             .find(|address| *address == instance.listener.address.to_string());

@@ -177,6 +177,10 @@ mod full {
             })?;
             ensure!(says(&instance(&shown, &own)["last_move"], "stopped responding"), "{shown:#}");
             connect((site.ip("b"), port).into(), "postgres")?.batch_execute("table t")?;
+            let shown = site.sixfold(&format!("cluster show {name}"))?;
+            ensure!(shown.contains("stopped responding"), "{shown}");
+            let changed = site.sixfold(&format!("cluster modify {name} --set work_mem=5MB"))?;
+            ensure!(!changed.contains("stopped responding"), "{changed}");
         }
         Ok(())
     }

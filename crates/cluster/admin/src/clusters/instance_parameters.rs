@@ -1,6 +1,7 @@
-//! Changes the parameters of one instance, which override its cluster's.
+//! Changes one instance's class, or its own parameters, which override its cluster's.
 
 use anyhow::{Context as _, bail, ensure};
+use registry::sizes::{class_edits, class_of};
 use registry::{
     Client, ClusterRecord, ClusterUpdate, InstanceEdits, ObservedCluster, Parameters,
     ParametersFailure, ProblemCode,
@@ -26,7 +27,7 @@ pub fn checked_parameters(
     Ok(all)
 }
 
-/// A change of one instance's parameters that is stored.
+/// A change of one instance's parameters or class that is stored.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct InstanceChange {
@@ -35,11 +36,15 @@ pub struct InstanceChange {
     instance: String,
     set: Parameters,
     previous: Parameters,
+    class: Option<String>,
 }
 
-fn replacement(instance: &str, parameters: Parameters) -> Vec<ClusterUpdate> {
+fn replacement(
+    instance: &str,
+    parameters: Parameters,
+    options: InstanceEdits,
+) -> Vec<ClusterUpdate> {
     let (name, parameters) = (instance.to_owned(), Some(parameters));
-    let options = InstanceEdits::default();
     vec![ClusterUpdate::ModifyInstance { name, tier: None, parameters, options }]
 }
 
@@ -49,8 +54,11 @@ impl InstanceChange {
         control: &Client,
         (name, instance): (&str, &str),
         (set, unset): (&[(String, String)], &[String]),
+        class: Option<&str>,
         progress: &dyn Progress,
     ) -> anyhow::Result<InstanceChange> {
+        let edits = class.map(|class| class_edits(class, None)).transpose();
+        let edits = edits.map_err(anyhow::Error::msg)?.unwrap_or_default();
         let cluster = control.observe_cluster(name)?.cluster;
         let set = checked_parameters(&cluster, set, progress)?;
         check_other_regions(control, &cluster, &set)?;
@@ -72,23 +80,26 @@ impl InstanceChange {
             }
             all.extend(set.clone());
             let instance = record.name.clone();
-            let changes = replacement(&instance, all);
+            let changes = replacement(&instance, all, edits.clone());
             match control.update_cluster_at(name, Some(cluster.version), changes) {
                 Err(error) if error.code() == Some(ProblemCode::Changed) => {}
-                outcome => return Ok(InstanceChange { status: outcome?, instance, set, previous }),
+                outcome => {
+                    let class = class.map(str::to_ascii_lowercase);
+                    return Ok(InstanceChange { status: outcome?, instance, set, previous, class });
+                }
             }
         }
         bail!("cluster {name} keeps changing; try again")
     }
 
     /// Waits until the instance has the parameters in force, or needs a reboot for them. If its server refuses or
-    /// overrides one, all of them are taken back.
+    /// overrides one, all of them are taken back. A new class stays.
     pub fn wait(
         self,
         control: &Client,
         progress: &dyn Progress,
     ) -> anyhow::Result<ObservedCluster> {
-        let InstanceChange { status, instance, set, previous } = self;
+        let InstanceChange { status, instance, set, previous, class } = self;
         let own =
             |status: &ObservedCluster| Some(status.cluster.instance(&instance)?.parameters.clone());
         let stored = own(&status);
@@ -105,6 +116,10 @@ impl InstanceChange {
             stored.as_ref().is_none_or(has_all),
             "a later request has changed the parameters of instance {instance} again"
         );
+        ensure!(
+            class.as_ref().is_none_or(|class| class == class_of(record)),
+            "a later request has changed the class of instance {instance} again"
+        );
         let Some(problem) = seen.problem.as_deref() else { return Ok(status) };
         let failure = ParametersFailure::of_instance(record, seen, set.keys());
         if !failure.is_some_and(|failure| failure.affects(set.keys())) {
@@ -112,13 +127,15 @@ impl InstanceChange {
             return Ok(status);
         }
         let (name, version) = (&status.cluster.name, Some(status.cluster.version));
-        let is_undone = own(&status) == stored
-            && control.update_cluster_at(name, version, replacement(&instance, previous)).is_ok();
+        let undo = replacement(&instance, previous, InstanceEdits::default());
+        let is_undone =
+            own(&status) == stored && control.update_cluster_at(name, version, undo).is_ok();
         ensure!(
             is_undone,
             "instance {instance}: {problem}\nIt keeps the value; remove it with --unset"
         );
         wait_until_settled(control, control.observe_cluster(name)?, None, progress)?;
-        bail!("instance {instance}: {problem}\nIts parameters are unchanged")
+        let kept = class.map(|class| format!(", but its class is now {class}")).unwrap_or_default();
+        bail!("instance {instance}: {problem}\nIts parameters are unchanged{kept}")
     }
 }

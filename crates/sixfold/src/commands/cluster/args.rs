@@ -93,19 +93,23 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
         #[arg(long, value_name = "NAME=VALUE", value_parser = name_value)]
         set: Vec<(String, String)>,
     },
-    /// Change the parameters of one instance, which override the cluster's.
+    /// Change one instance's class, or its own parameters, which override the cluster's.
     #[command(after_help = "Examples:
   sixfold cluster modify-instance orders reports --set sixfold.replica_hold_time=12h
-  sixfold cluster modify-instance orders reports --unset sixfold.replica_hold_time")]
+  sixfold cluster modify-instance orders reports --unset sixfold.replica_hold_time
+  sixfold cluster modify-instance orders reports --class db.r6g.xlarge")]
     ModifyInstance {
         #[command(flatten)]
         instance: InstanceArgs,
         /// Set a parameter; may be repeated.
-        #[arg(long, value_name = "NAME=VALUE", value_parser = name_value, required_unless_present = "unset")]
+        #[arg(long, value_name = "NAME=VALUE", value_parser = name_value, required_unless_present_any = ["unset", "class"])]
         set: Vec<(String, String)>,
         /// Remove one of its own parameters; may be repeated.
         #[arg(long, value_name = "NAME")]
         unset: Vec<String>,
+        /// Its class, such as db.r6g.large; a change takes effect at its next reboot.
+        #[arg(long)]
+        class: Option<String>,
     },
     /// Remove an instance; if it is the writer, a replica is promoted.
     #[command(after_help = "Example:
@@ -113,7 +117,10 @@ Without --delete-backup, the backup stays until `sixfold backup delete`.")]
     RemoveInstance(InstanceArgs),
     /// Restart an instance; a writer stays the writer.
     #[command(after_help = "Example:
-  sixfold cluster reboot orders orders-1")]
+  sixfold cluster reboot orders orders-2
+
+After a change that needs a reboot, reboot the replicas first and the writer last. Begin with the writer only if you
+have lowered the class, or a setting such as max_connections that must be at least as high on a replica.")]
     Reboot(InstanceArgs),
     /// Add a custom endpoint, or change its instances.
     #[command(after_help = "Examples:

@@ -21,8 +21,11 @@ pub(super) fn instance_modified(
     instance: &str,
     set: &[(String, String)],
     unset: &[String],
+    class: Option<&str>,
 ) -> String {
-    modified(target, &format!("instance {instance}"), &parameters(set, unset))
+    let mut changes = parameters(set, unset);
+    changes.extend(class.map(|class| format!("set the class to {class}")));
+    modified(target, &format!("instance {instance}"), &changes)
 }
 
 /// For `cluster modify`.

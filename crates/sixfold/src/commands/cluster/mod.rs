@@ -3,8 +3,9 @@
 pub(crate) mod args;
 mod changes;
 mod declaration;
+pub(crate) mod endpoints;
 mod password;
-pub(crate) mod print;
+mod print;
 mod settings;
 
 use admin::clusters::{self, InstanceChange, free_names};
@@ -56,6 +57,9 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
             let control = connect(&args.list)?;
             let status = clusters::with_failure(control.observe_cluster(&args.name)?);
             print::cluster(&control, &status, None, args.list.json)?;
+            if !args.list.json {
+                print::moves(&status.cluster)?;
+            }
             warn_if_backup_is_off(&args.list)
         }
         ClusterCommand::Create(args) => {
@@ -98,15 +102,22 @@ pub(crate) fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 request.modify_latest(&FrontEnd::command(&control), &target.of.name, &Terminal)?;
             finish(&control, &target, Some(status), Some(&name))
         }
-        ClusterCommand::ModifyInstance { instance: InstanceArgs { target, part }, set, unset } => {
+        ClusterCommand::ModifyInstance {
+            instance: InstanceArgs { target, part },
+            set,
+            unset,
+            class,
+        } => {
             let (control, names) = (connect(&target.of.list)?, (&*target.of.name, &*part));
-            let change = InstanceChange::request(&control, names, (&set, &unset), &Terminal)?;
+            let class = class.as_deref();
+            let change =
+                InstanceChange::request(&control, names, (&set, &unset), class, &Terminal)?;
             let status =
                 if target.no_wait { change.status } else { change.wait(&control, &Terminal)? };
             let instance = instance_name(&status.cluster, &part);
             changes::announce(
                 &target,
-                &changes::instance_modified(&target, instance, &set, &unset),
+                &changes::instance_modified(&target, instance, &set, &unset, class),
             )?;
             print::cluster(&control, &status, None, target.of.list.json)
         }
@@ -157,6 +168,10 @@ fn instance_name<'a>(cluster: &'a ClusterRecord, given: &'a str) -> &'a str {
 
 fn reboot(target: &Target, instance: &str) -> anyhow::Result<()> {
     let (control, update) = (connect(&target.of.list)?, ClusterUpdate::Reboot(instance.to_owned()));
+    // The request itself reports a cluster that cannot be read.
+    if let Ok(before) = control.observe_cluster(&target.of.name) {
+        warn_of_reboot_order(&before, instance);
+    }
     let status = control.update_cluster(&target.of.name, vec![update])?;
     let status = settle(&control, target, Some(status), Some(instance))?;
     if let Some(status) = &status {
@@ -164,6 +179,19 @@ fn reboot(target: &Target, instance: &str) -> anyhow::Result<()> {
         changes::announce(target, &changes::rebooted(target, instance))?;
     }
     show(&control, target, status)
+}
+
+/// It is no refusal, because the writer does go first when such a setting is lowered.
+fn warn_of_reboot_order(status: &ObservedCluster, instance: &str) {
+    let name = instance_name(&status.cluster, instance);
+    let pending = || status.instances.iter().filter(|seen| seen.pending_reboot);
+    let replicas = Vec::from_iter(pending().filter(|seen| !seen.is_writer).map(|seen| &*seen.name));
+    if pending().any(|seen| seen.is_writer && seen.name == name) && !replicas.is_empty() {
+        say(&format!(
+            "warning: {name} is the writer, and these replicas also need a reboot: {}. Replicas should go first, unless you are lowering the class or a setting such as max_connections, because they may restart by themselves when the writer raises it. Reboot them afterwards in either case",
+            replicas.join(", ")
+        ));
+    }
 }
 
 /// Waits for a request's effect, unless told not to, and prints the cluster. That is `None` once it is gone.

@@ -6,37 +6,18 @@ use admin::clusters::{Reasons, to_json};
 use admin::declarations::{self, Effect};
 use admin::operation::{Record, Records};
 use admin::records::login::Login;
-use input::plural;
-use registry::pooling::Usage;
 use registry::sizes::{class_of, shortfall};
 use registry::{
-    Client, ClusterRecord, EndpointRecord, HostStatus, InstanceRecord, InstanceStatus,
-    ObservedCluster, WRITER_ENDPOINT,
+    Client, ClusterRecord, HostStatus, InstanceRecord, InstanceStatus, ObservedCluster,
+    WRITER_ENDPOINT,
 };
 use serde_json::{Value, json};
 
+use super::endpoints::{self, shown_endpoint};
 use crate::output::{print_result, row, table};
 
 /// An agent that has been silent for longer is shown as down.
 const SILENT_MS: u64 = 10_000;
-
-fn addresses(endpoint: &EndpointRecord) -> Vec<String> {
-    endpoint.listeners.iter().map(|listener| listener.address.to_string()).collect()
-}
-
-/// By its DNS name if it has one.
-pub(crate) fn shown_endpoint(cluster: &ClusterRecord, endpoint: &EndpointRecord) -> String {
-    cluster.dns_address(endpoint).unwrap_or_else(|| addresses(endpoint).join(","))
-}
-
-fn pool(endpoint: &EndpointRecord) -> String {
-    let text = |Usage { clients, waiting, servers, servers_max, .. }| {
-        let clients = plural(clients, "client");
-        let limit = plural(servers_max, "server connection");
-        format!("{clients}, {waiting} waiting, {servers} of {limit}")
-    };
-    endpoint.options.pool_usage.map(text).unwrap_or_default()
-}
 
 fn shown_instance(cluster: &ClusterRecord, instance: &InstanceRecord) -> String {
     let address = instance.listener.address;
@@ -106,9 +87,10 @@ pub(super) fn cluster(
         out.extend(instance.parameters.iter().map(line));
     }
     let mut rows = vec![row(["endpoint", "addresses", ""])];
-    rows.extend(
-        cluster.endpoints.iter().map(|it| row([&it.name, &shown_endpoint(cluster, it), &pool(it)])),
-    );
+    rows.extend(cluster.endpoints.iter().map(|endpoint| {
+        let details = endpoints::details(status, endpoint);
+        row([&endpoint.name, &shown_endpoint(cluster, endpoint), &details])
+    }));
     table(&mut out, &rows);
     let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", "class", ""])];
     for (record, it) in cluster.instances.iter().zip(&status.instances) {
@@ -135,17 +117,11 @@ pub(super) fn cluster(
     out.extend(
         installation::host::endpoint_port_warnings(cluster).map(|warning| format!("\n{warning}")),
     );
-    out.extend(
-        cluster
-            .instances
-            .iter()
-            .filter_map(shortfall)
-            .map(|warning| format!("\nwarning: {warning}")),
-    );
-    for instance in &cluster.instances {
-        let note = instance.options.last_move.as_deref();
-        // Only a row of the table begins with an instance's name.
-        out.extend(note.map(|note| format!("\ninstance {} {note}", instance.name)));
+    out.extend(endpoints::warnings(status).iter().map(|warning| format!("\nwarning: {warning}")));
+    for (record, seen) in cluster.instances.iter().zip(&status.instances) {
+        // The record has the size for the next start, and the server may still run with another.
+        let when = if seen.pending_reboot { "from its next reboot, " } else { "" };
+        out.extend(shortfall(record).map(|warning| format!("\nwarning: {when}{warning}")));
     }
     out.extend(
         operations.iter().map(|summary| format!("\nunfinished {}: {summary}", summary.noun)),
@@ -154,6 +130,17 @@ pub(super) fn cluster(
     out.extend(inactive.map(|notice| format!("\n{notice}")));
     out.push_str(&reasons.explain(status, "\n"));
     print_result(&out)
+}
+
+/// Why instances have moved. The record keeps that for good, so after a change it would look like that change's effect.
+pub(super) fn moves(cluster: &ClusterRecord) -> anyhow::Result<()> {
+    for instance in &cluster.instances {
+        if let Some(note) = &instance.options.last_move {
+            // Only a row of the table begins with an instance's name.
+            print_result(&format!("instance {} {note}", instance.name))?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn clusters(all: &[ObservedCluster], as_json: bool) -> anyhow::Result<()> {

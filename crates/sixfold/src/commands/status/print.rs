@@ -10,7 +10,7 @@ use registry::{
 
 use super::answers::{ASK_DOCTOR, Facts};
 use crate::cli::groups::{GroupPage, LISTED_MAX};
-use crate::commands::cluster::print::shown_endpoint;
+use crate::commands::cluster::endpoints::shown_endpoint;
 use crate::output::{row, table};
 
 /// A replica that is less behind has no hold to speak of.
