@@ -7,10 +7,9 @@ use backup::Time;
 use clap::CommandFactory as _;
 use registry::audit::{Difference, Entry};
 
-use crate::output::printable;
-
 use super::wording;
 use crate::cli::Cli;
+use crate::output::printable;
 
 /// The steps of one command are at most so far apart.
 const STEPS_WITHIN_US: i64 = 600_000_000;
