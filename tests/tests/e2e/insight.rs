@@ -82,6 +82,38 @@ fn check_literals(cluster: &Cluster, writer: &mut Client) -> Result<()> {
     sessions.into_iter().try_for_each(|session| session.join().ok().context("a panic")?)
 }
 
+/// `sixfold insight` names a blocker, and has the statement and the lock after they have ended.
+fn check_command(cluster: &Cluster, writer: &mut Client) -> Result<()> {
+    let blocker = value::<i32>(writer, "select pg_backend_pid()")?;
+    run(writer, "select pg_advisory_lock(2)")?;
+    let mut waiter = cluster.connect()?;
+    let statement = "select pg_advisory_xact_lock(2) as \"odd\u{1b}[2J\"";
+    let waiting = std::thread::spawn(move || run(&mut waiter, statement));
+    eventually(|| {
+        let shown: Value = serde_json::from_str(&cluster.sixfold(&["insight", "--json"])?)?;
+        let lock = &shown["locks"][0];
+        ensure!(lock["is_current"] == true && lock["holder"]["id"] == blocker, "{shown}");
+        ensure!(lock["seconds"].as_f64() >= Some(2.0), "{shown}");
+        Ok(())
+    })?;
+    run(writer, "select pg_advisory_unlock(2)")?;
+    waiting.join().ok().context("a panic")??;
+    let text = eventually(|| {
+        let text = cluster.sixfold(&["insight", "main", "--since", "10m"])?;
+        ensure!(text.contains("blocked at ") && !text.contains("blocked now"), "{text}");
+        Ok(text)
+    })?;
+    ensure!(text.contains(&format!("blocker  session {blocker}, idle")), "{text}");
+    let is_it = |line: &str| line.contains("Lock:advisory") && line.contains(r"odd\u{1b}[2J");
+    ensure!(text.lines().any(is_it) && !text.contains('\u{1b}'), "{text:?}");
+
+    let text = cluster.sixfold(&["insight", "--instance", "local-2"])?;
+    ensure!(text.contains("instance local-2") && !text.contains("odd"), "{text}");
+    let said = String::from_utf8(cluster.try_sixfold(&["insight", "--instance", "x"])?.stderr)?;
+    ensure!(said.contains("has no instance `x`; it has local-1, local-2"), "{said}");
+    Ok(())
+}
+
 fn check_refusals(writer: &mut Client) -> Result<()> {
     for (sql, reason) in [
         ("set local role rds_superuser; select aurora_inject_crash('node')", "permission denied"),
@@ -121,6 +153,7 @@ fn injected_faults_end_by_themselves_and_their_waits_stay_in_the_history() -> Re
     run(&mut writer, "create table t (n int)")?;
     ensure!(value::<i32>(&mut writer, "select nodes from aurora_show_volume_status()")? == 6);
     check_refusals(&mut writer)?;
+    check_command(&cluster, &mut writer)?;
     check_literals(&cluster, &mut writer)?;
     check_replica_failure(&cluster, &mut writer)?;
     cluster.sixfold(&["replica", "remove", "local-2"])?;

@@ -174,6 +174,21 @@ impl Installation {
         let advice = "`sixfold volume activate main-2` (ask an administrator to run it)";
         // The hosts learn of the grant within a second.
         tests::cluster::systemd::eventually(|| elsewhere("user-ann", "cluster list").map(drop))?;
+        self.connect("main")?.batch_execute("select pg_sleep(4)")?;
+        says(&self.sixfold("host3", "insight main")?, "select pg_sleep(?)")?;
+        for identity in ["admin-bob", "user-ann"] {
+            says(&elsewhere(identity, "insight main")?, "select pg_sleep(?)")?;
+        }
+        for words in ["insight main", "insight main --json"] {
+            let said = elsewhere("user-bob", words)?;
+            ensure!(said.contains("Timeout:PgSleep") && !said.contains("pg_sleep"), "{said}");
+        }
+        for (words, refusal) in [
+            ("insight copy", "no access to cluster copy"),
+            ("insight main --instance undo-1", "has no instance"),
+        ] {
+            says(&elsewhere("user-ann", words).expect_err(words).to_string(), refusal)?;
+        }
         says(&elsewhere("user-ann", "volume clone main main-2")?, advice)
     }
 

@@ -120,7 +120,10 @@ impl Api {
     #[doc(hidden)]
     pub fn insight(&self, key: &AccessKey, instance: &str, seconds: u64) -> Result<Value> {
         let state = State::load_for(self, key)?.narrowed();
-        actions::inside::report(&state, instance, seconds, key.has_level(Level::Operate))
+        let (status, at) = state.instance(instance)?;
+        let level = if key.has_level(Level::Operate) { Level::Operate } else { Level::Read };
+        let (cluster, instance) = (&status.cluster, &status.cluster.instances[at]);
+        actions::inside::instance_report(&self.control, cluster, instance, seconds, level)
     }
 
     /// Every resource, and the restorable periods and events of one cluster: this one if it exists, or else the first.

@@ -22,6 +22,8 @@ mod state;
 mod trail;
 mod wakeup;
 
+#[doc(hidden)]
+pub use actions::inside::instance_report;
 pub use api::Caller;
 pub use backend::{Backend, Point};
 pub use backup::Time;

@@ -4,7 +4,7 @@ use clap::Subcommand as _;
 
 /// Each heading, and the commands under it. A heading ends in "commands", by which tests find its section.
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
-    ("Everyday commands", &["dev", "status", "doctor", "completions"]),
+    ("Everyday commands", &["dev", "status", "doctor", "insight", "completions"]),
     (
         "Database commands",
         &[

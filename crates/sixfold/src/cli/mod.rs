@@ -45,6 +45,7 @@ use crate::commands::global::args::GlobalCommand;
 use crate::commands::host::args::HostCommand;
 use crate::commands::import::args::ImportArgs;
 use crate::commands::init::args::InitArgs;
+use crate::commands::insight::args::InsightArgs;
 use crate::commands::join::args::JoinArgs;
 use crate::commands::key::args::KeyCommand;
 use crate::commands::node::args::NodeArgs;
@@ -118,6 +119,8 @@ pub(crate) enum Command {
     Status(StatusArgs),
     /// Check an installation's health, and say how to correct what is wrong.
     Doctor(DoctorArgs),
+    /// Find slow statements and blocking locks in an instance's history.
+    Insight(InsightArgs),
     /// Promote a replica (planned switchover).
     Failover(FailoverArgs),
     /// Replicate a database into other regions, and move its primary between them.

@@ -21,6 +21,7 @@ pub(crate) mod global;
 pub(crate) mod host;
 pub(crate) mod import;
 pub(crate) mod init;
+pub(crate) mod insight;
 pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod node;
@@ -70,6 +71,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Api(args) => api::run(args),
         Command::Dns(args) => dns::run(args),
         Command::Status(args) => status::run(&args),
+        Command::Insight(args) => insight::run(&args),
         Command::Failover(args) => failover::run(&args),
         Command::Global(command) => global::run(&command),
         Command::Volume(command) => volume::run(command),

@@ -41,9 +41,10 @@ pub(super) fn run_on_a_host(
             let entry = &invocation.entry;
             let lacks_keys =
                 args.config_file().is_none() && !OWN_SOURCE.iter().any(|id| invocation.has(id));
+            let needs_host = entry.uses_bucket || entry.asks_instance;
             let Some(control) = args
                 .named_control()
-                .filter(|_| entry.needs != Needs::Local && entry.uses_bucket && lacks_keys)
+                .filter(|_| entry.needs != Needs::Local && needs_host && lacks_keys)
             else {
                 return Ok(None);
             };

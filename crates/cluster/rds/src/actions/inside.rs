@@ -1,5 +1,7 @@
 //! What an instance's own daemon is asked for: its log files, and the history of its sessions.
 
+use registry::scope::Level;
+use registry::{Client, ClusterRecord, InstanceRecord};
 use serde_json::{Value, json};
 
 use super::action::{Action, action};
@@ -25,14 +27,22 @@ const LISTING: Listing =
 
 fn ask(state: &State<'_>, given: &str, path: &str, query: &[(&str, String)]) -> Result<Value> {
     let (status, at) = state.instance(given)?;
-    let instance = &status.cluster.instances[at];
+    ask_daemon(state.control, &status.cluster, &status.cluster.instances[at], path, query)
+}
+
+fn ask_daemon(
+    control: &Client,
+    cluster: &ClusterRecord,
+    instance: &InstanceRecord,
+    path: &str,
+    query: &[(&str, String)],
+) -> Result<Value> {
     let not_ready = |why: String| {
         Error::new("DBInstanceNotReady", format!("DB instance {}: {why}", instance.name))
     };
-    let heard = state
-        .volume(&status.cluster.name)
-        .map(|volume| state.control.instances(volume.id))
-        .transpose()?;
+    let name = cluster.volume_name();
+    let volume = control.volumes_in_brief()?.into_iter().find(|volume| volume.name == name);
+    let heard = volume.map(|volume| control.instances(volume.id)).transpose()?;
     let mut beats = heard.iter().flatten().map(|heard| &heard.heartbeat);
     let beat = beats.find(|beat| {
         beat.name == instance.process && beat.state() != registry::InstanceState::Stopped
@@ -78,14 +88,21 @@ fn download(state: &State<'_>, params: &Params) -> Result<Value> {
     )
 }
 
-pub(crate) fn report(
-    state: &State<'_>,
-    instance: &str,
+/// What an instance has done in the last so many seconds, for the console and for `sixfold insight`. A caller who has
+/// only the level `read` on the cluster does not get the statements' text.
+///
+/// # Errors
+/// When the instance is not running, or does not answer.
+pub fn instance_report(
+    control: &Client,
+    cluster: &ClusterRecord,
+    instance: &InstanceRecord,
     seconds: u64,
-    with_text: bool,
+    level: Level,
 ) -> Result<Value> {
-    let mut report = ask(state, instance, "/insight", &[("seconds", seconds.to_string())])?;
-    if !with_text {
+    let query = [("seconds", seconds.to_string())];
+    let mut report = ask_daemon(control, cluster, instance, "/insight", &query)?;
+    if level < Level::Operate {
         remove_text(&mut report);
     }
     Ok(report)

@@ -226,6 +226,8 @@ fn check_insight(series: &str) -> Result<()> {
         "Lock:row",
     )?;
     ensure!(report["locks"][0]["holder"]["id"] == holder, "{}", report["locks"]);
+    let text = cluster.sixfold(&["insight"])?;
+    ensure!(text.contains(&format!("blocker  session {holder}")), "{text}");
     root.query("ROLLBACK")?;
     ensure!(waiting.join().is_ok_and(|has_rows| has_rows));
     Ok(())
