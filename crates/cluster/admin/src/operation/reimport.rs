@@ -55,7 +55,8 @@ impl<'a> Guard<'a> {
         // An unfinished import alone proves nothing: a cutover that is killed at its end leaves one.
         let is_prepared = earlier.given_up == guard.volume
             && context.ask("list the volumes", |control| has_unfinished_import(control, name))?;
-        if cuts_over && !again && !is_prepared {
+        // An import of a directory has only one step, so `--replace` cannot mean "finish the earlier one".
+        if cuts_over && !is_directory && !again && !is_prepared {
             bail!(
                 "{imported}, and another import would lack whatever has been written to it since; nothing was changed. To \
                  replace it all the same, add --again.\n{cleanup}"

@@ -47,7 +47,7 @@ pub(crate) struct ImportArgs {
     /// If that volume exists, move its instances and endpoints to the import, and keep it as NAME.before-N.
     #[arg(long)]
     pub replace: bool,
-    /// Replace even a volume that was imported earlier. Whatever has been written to it since is not in the new import.
+    /// With --cutover: replace even a volume that was imported earlier. Whatever has been written to it since is not in the new import.
     #[arg(long, requires = "replace")]
     pub again: bool,
     /// Copy by logical replication, which needs no superuser and no access to the source's files.
