@@ -72,6 +72,24 @@ impl HostReport {
     pub fn service(&self, name: &str) -> Option<&ServiceReport> {
         self.services.iter().find(|service| service.name == name)
     }
+
+    /// The version that runs, if the installed one is older. `control_version` is the control plane's: a package
+    /// restarts the host service, which then no longer knows what the other services run, and an upgrade restarts the
+    /// control plane before them.
+    pub fn newer_running_version<'a>(
+        &'a self,
+        control_version: Option<&'a str>,
+    ) -> Option<&'a str> {
+        let installed = numbers(&self.installed_version)?;
+        let running = control_version.into_iter().chain([self.version.as_str()]);
+        let newest = running.max_by_key(|version| numbers(version))?;
+        (numbers(newest)? > installed).then_some(newest)
+    }
+}
+
+/// The parts of a version such as `0.4.1`, which compare as releases do.
+fn numbers(version: &str) -> Option<Vec<u64>> {
+    version.split('.').map(|part| part.parse().ok()).collect()
 }
 
 impl ServiceReport {
@@ -80,12 +98,15 @@ impl ServiceReport {
         self.name.split('-').next().unwrap_or_default()
     }
 
-    /// What is wrong with it, as a sentence that starts with its name.
+    /// What is wrong with it, as a sentence that names it.
     pub fn problem(&self) -> Option<String> {
         let ServiceReport { name, restarts, .. } = self;
         match self.state {
             ServiceState::Running => None,
             ServiceState::Starting if name == "etcd" => Some("etcd has no quorum".to_owned()),
+            ServiceState::Starting if name == "host" => {
+                Some("the host service is starting".to_owned())
+            }
             ServiceState::Starting => Some(format!("{name} does not answer yet")),
             ServiceState::Stopped => Some(format!("{name} is stopped")),
             ServiceState::Failing => Some(format!(

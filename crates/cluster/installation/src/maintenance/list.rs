@@ -33,6 +33,29 @@ pub struct HostSummary {
     pub writers: Vec<String>,
     /// What is wrong with its services.
     pub problems: Vec<String>,
+    /// The installed version for people, with how it differs from what runs.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub version_text: String,
+}
+
+fn is_upgrade_pending(report: &HostReport) -> bool {
+    !report.outdated_instances.is_empty()
+        || report.services.iter().any(|service| service.is_outdated)
+}
+
+fn describe_version(report: &HostReport, control_version: Option<&str>) -> String {
+    let installed = &report.installed_version;
+    if let Some(running) = report.newer_running_version(control_version) {
+        return format!("{installed} (older than the running {running})");
+    }
+    if !is_upgrade_pending(report) {
+        return installed.clone();
+    }
+    match control_version.filter(|running| running != installed) {
+        Some(running) => format!("{installed} (upgrade from {running} pending)"),
+        None => format!("{installed} (upgrade pending)"),
+    }
 }
 
 struct Observation {
@@ -75,6 +98,7 @@ pub fn list_hosts(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<Ho
     let observations = observe(&hosts, &control.hosts()?);
     // An operator's identity may not read the policy.
     let control_hosts = control.policy().ok().and_then(|policy| policy.control_hosts());
+    let control_version = control.health().ok().and_then(|health| health.version);
     let mut listed = Vec::new();
     for (host, Observation { state: observed, problems, report }) in hosts.iter().zip(observations)
     {
@@ -98,10 +122,11 @@ pub fn list_hosts(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<Ho
                 }
                 mark => mark.map_or(observed, HostMark::as_str),
             },
-            pending_upgrade: report.as_ref().is_some_and(|report| {
-                !report.outdated_instances.is_empty()
-                    || report.services.iter().any(|service| service.is_outdated)
-            }),
+            pending_upgrade: report.as_ref().is_some_and(is_upgrade_pending),
+            version_text: match &report {
+                Some(report) => describe_version(report, control_version.as_deref()),
+                None => "-".to_owned(),
+            },
             version: report.map(|report| report.installed_version),
             instances: own.iter().map(|(record, _)| record.name.clone()).collect(),
             writers: writers.map(|(record, _)| record.name.clone()).collect(),
@@ -109,4 +134,24 @@ pub fn list_hosts(control: &Client, only: Option<&str>) -> anyhow::Result<Vec<Ho
         });
     }
     Ok(listed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_installed_version_is_told_from_the_one_that_runs() {
+        let describe = |installed: &str, control| {
+            let report = HostReport {
+                installed_version: installed.to_owned(),
+                outdated_instances: vec!["main-1".to_owned()],
+                ..HostReport::default()
+            };
+            describe_version(&report, Some(control))
+        };
+        assert_eq!(describe("0.5.0", "0.4.0"), "0.5.0 (upgrade from 0.4.0 pending)");
+        assert_eq!(describe("0.5.0", "0.5.0"), "0.5.0 (upgrade pending)");
+        assert_eq!(describe("0.4.0", "0.5.0"), "0.4.0 (older than the running 0.5.0)");
+    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use admin::{Terminal, wait_for};
 use anyhow::{Context as _, bail, ensure};
-use registry::{Client, ClusterUpdate, DbState, InstanceRecord, ObservedCluster};
+use registry::{Client, ClusterRecord, ClusterUpdate, DbState, InstanceRecord, ObservedCluster};
 use system::say;
 
 use super::handover::{best_replica, instances, promote};
@@ -51,6 +51,7 @@ impl Upgrade {
 pub fn upgrade(control: &Client, dry_run: bool) -> anyhow::Result<Upgrade> {
     let hosts = RemoteHost::all(control)?;
     let before = reports(&hosts)?;
+    check_no_downgrade(&before, control.health()?.version.as_deref())?;
     let version = common_version(&before)?;
     check_servers(&hosts)?;
     check_nothing_fails(&before)?;
@@ -58,8 +59,10 @@ pub fn upgrade(control: &Client, dry_run: bool) -> anyhow::Result<Upgrade> {
     let outdated = outdated(&before, &due);
     if !outdated.is_empty() {
         check_nodes(control, |_| true).context("an upgrade needs every storage node")?;
+        announce_losses(control, &before)?;
     }
     if !(dry_run || outdated.is_empty() && due.is_empty()) {
+        say("if this is interrupted, run `sixfold upgrade` again, on any host");
         restart_outdated(control, &hosts, &due)
             .context("the upgrade is incomplete; repeat it to continue")?;
     }
@@ -116,6 +119,54 @@ fn check_nothing_fails(reports: &[HostReport]) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+fn check_no_downgrade(reports: &[HostReport], control_version: Option<&str>) -> anyhow::Result<()> {
+    let mut running = None;
+    let mut older = Vec::new();
+    for report in reports {
+        if let Some(newer) = report.newer_running_version(control_version) {
+            running = Some(newer);
+            older.push(format!("{} has {}", report.name, report.installed_version));
+        }
+    }
+    let Some(running) = running else { return Ok(()) };
+    bail!(
+        "the installed Sixfold is older than {running}, which already runs ({}), and Sixfold cannot be downgraded; \
+         install {running} there and repeat the upgrade. To go back to an older release, restore a backup in a new \
+         installation of it",
+        older.join(", ")
+    )
+}
+
+/// Says what each cluster whose writer is outdated may lose, before anything restarts.
+fn announce_losses(control: &Client, reports: &[HostReport]) -> anyhow::Result<()> {
+    for status in control.observe_clusters()? {
+        let has_outdated_writer = instances(&status)
+            .any(|(record, observed)| observed.is_writer && is_outdated(record, reports));
+        let ClusterRecord { name, engine, instances: all, .. } = &status.cluster;
+        if has_outdated_writer && let Some(loss) = admin::engines::of(engine).switchover_note() {
+            // A replica that is down now may be back when the writer's turn comes.
+            say(&describe_loss(name, all.len() > 1, loss));
+        }
+    }
+    Ok(())
+}
+
+/// A writer without a replica is restarted in its own directory, which it reuses after a clean shutdown.
+fn describe_loss(cluster: &str, has_replica: bool, loss: &str) -> String {
+    if has_replica {
+        format!("warning: the upgrade switches cluster {cluster} over to a replica, so {loss}")
+    } else {
+        format!(
+            "note: the upgrade restarts the writer of cluster {cluster}; only if that does not shut down cleanly, {loss}"
+        )
+    }
+}
+
+fn is_outdated(instance: &InstanceRecord, reports: &[HostReport]) -> bool {
+    let report = reports.iter().find(|report| report.name == instance.listener.host);
+    report.is_some_and(|report| report.outdated_instances.contains(&instance.process))
 }
 
 /// The outdated services and instances of each host that has some.
@@ -224,11 +275,7 @@ fn upgrade_next_instance(
 ) -> anyhow::Result<bool> {
     let Some(status) = settled(control, cluster)? else { return Ok(false) };
     let reports = reports(hosts)?;
-    let is_outdated = |record: &InstanceRecord| {
-        let report = reports.iter().find(|report| report.name == record.listener.host);
-        report.is_some_and(|report| report.outdated_instances.contains(&record.process))
-    };
-    let outdated = instances(&status).filter(|(record, _)| is_outdated(record));
+    let outdated = instances(&status).filter(|(record, _)| is_outdated(record, &reports));
     let outdated = outdated.map(|(record, observed)| (record.name.as_str(), observed.is_writer));
     let Some((name, is_writer)) = steps.next(outdated) else { return Ok(false) };
     let record = status.cluster.instance(name).context("the instance is gone")?;
@@ -301,6 +348,27 @@ mod tests {
         assert!(needs_restart("host1", &dns(Some(7)), &due));
         assert!(!needs_restart("host1", &dns(None), &due));
         assert!(!needs_restart("host2", &dns(Some(7)), &due));
+    }
+
+    #[test]
+    fn nothing_is_restarted_into_an_older_sixfold() {
+        let check = |host_service: &str, installed: &str, control| {
+            let report = HostReport {
+                name: "host3".to_owned(),
+                version: host_service.to_owned(),
+                installed_version: installed.to_owned(),
+                ..HostReport::default()
+            };
+            check_no_downgrade(&[report], control).map_err(|error| error.to_string())
+        };
+        for control in [None, Some("0.9.0"), Some("0.10.0")] {
+            assert_eq!(check("0.10.0", "0.10.0", control), Ok(()));
+        }
+        // The older package has restarted the host service, or has not.
+        for (host_service, control) in [("0.9.0", Some("0.10.0")), ("0.10.0", None)] {
+            let said = check(host_service, "0.9.0", control).expect_err("it is older");
+            assert!(said.contains("host3 has 0.9.0") && said.contains("install 0.10.0"), "{said}");
+        }
     }
 
     #[test]

@@ -110,8 +110,6 @@ fn print(control: &Client, only: Option<&str>, as_json: bool) -> anyhow::Result<
     let mut rows =
         vec![row(["host", "az", "address", "state", "version", "instances", "writers", "control"])];
     rows.extend(hosts.iter().map(|host| {
-        let pending = if host.pending_upgrade { " (upgrade pending)" } else { "" };
-        let version = format!("{}{pending}", host.version.as_deref().unwrap_or("-"));
         let [instances, writers] =
             [&host.instances, &host.writers].map(|all| all.len().to_string());
         row([
@@ -119,7 +117,7 @@ fn print(control: &Client, only: Option<&str>, as_json: bool) -> anyhow::Result<
             &host.az,
             &host.address,
             host.state,
-            &version,
+            &host.version_text,
             &instances,
             &writers,
             if host.is_control_host { "yes" } else { "-" },

@@ -12,8 +12,9 @@ use crate::cli::ListArgs;
 
 Restarts what runs a replaced program or library, or older settings than its files have: etcd, the control plane and the
 storage nodes one host at a time, then each cluster's replicas, then its writer after a switchover, then the routers with
-their poolers. If it is interrupted, run it again, on any host. For a new major version of PostgreSQL,
-see `sixfold volume upgrade`.")]
+their poolers. A switchover empties PostgreSQL's unlogged tables; --dry-run names the clusters that get one.
+If it is interrupted, run it again, on any host. It refuses to restart anything into an older Sixfold.
+For a new major version of PostgreSQL, see `sixfold volume upgrade`.")]
 pub(crate) struct UpgradeArgs {
     /// Only list what is outdated.
     #[arg(long)]

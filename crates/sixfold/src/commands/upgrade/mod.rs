@@ -13,8 +13,8 @@ use crate::output::{print_result, say};
 /// Upgrades, or says what an upgrade would restart.
 pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<()> {
     let control = args.list.cluster.deployment()?.context(
-        "this host belongs to no installation; to upgrade a development cluster, stop it and run \
-         `sixfold dev up` again",
+        "this host belongs to no installation; run this on one of its hosts, or give --control. To upgrade a \
+         development cluster, stop it and run `sixfold dev up` again",
     )?;
     let found = upgrade(&Client::new(&control), args.dry_run)?;
     let Upgrade { version, host_count, outdated, rules_warning, .. } = &found;

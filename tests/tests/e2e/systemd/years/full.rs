@@ -152,14 +152,25 @@ fn a_refused_join_changes_nothing_and_replaced_libraries_are_restarted() -> Resu
         ensure!(left.is_empty(), "the refused join has left {left}");
 
         installation.hosts.on(2, "file=$(echo /usr/lib/*/libssl.so.3); cp -p $file $file.new; mv $file.new $file")?;
-        ensure!(installation.hosts.on(1, "sixfold doctor || true")?.contains("host2: a newer program or library"));
+        ensure!(installation.hosts.on(1, "sixfold doctor || true")?.contains("host2: a replaced program or library"));
         ensure!(!installation.hosts.on(2, WITH_OLD_LIBRARY)?.is_empty(), "no server has loaded it");
         // As just after the package was installed there.
         installation.hosts.on(3, "systemctl stop sixfold-host; systemd-run --on-active=3 --timer-property=AccuracySec=100ms systemctl start sixfold-host")?;
         installation.json(1, "upgrade")?;
         let old = installation.hosts.on(2, WITH_OLD_LIBRARY)?;
         ensure!(old.is_empty(), "these have the old library: {old}");
-        check_doctor(installation, 1)
+        check_doctor(installation, 1)?;
+
+        let replace = "cd /usr/lib/postgresql/*/bin; cp -p postgres new; mv new postgres";
+        (1..=3).try_for_each(|host| installation.hosts.on(host, replace).map(drop))?;
+        let said = installation.hosts.on(1, "sixfold upgrade --dry-run 2>&1")?;
+        ensure!(said.contains("cluster main over to a replica, so the rows of unlogged tables"), "{said}");
+        // As dpkg calls it before it unpacks another version.
+        for (next, is_older) in [("0.3.0+deb12", true), ("99.0.0", false)] {
+            let said = installation.hosts.on(1, &format!("/var/lib/dpkg/info/sixfold.prerm upgrade {next} 2>&1"))?;
+            ensure!(said.contains("cannot be downgraded") == is_older, "{next}: {said}");
+        }
+        Ok(())
     })
 }
 

@@ -27,7 +27,7 @@ const EXPIRY_WARNING: u64 = 30 * DAY;
 const BACKDATED: u64 = DAY;
 const EXPIRY_FAILURE: u64 = DAY;
 const RENEWAL_FAILS: &str = "renewal is automatic, so correct what `journalctl -u sixfold-host` reports on that host; `sixfold cert renew` renews at once";
-const UPGRADE: &str = "install the same packages on every host, then run `sixfold upgrade`";
+const UPGRADE: &str = "install the newest of these versions everywhere, then run `sixfold upgrade`";
 
 pub(crate) fn control(facts: &Facts, findings: &mut Findings) {
     if let Err(error) = &facts.control {
@@ -278,9 +278,10 @@ pub(crate) fn versions(facts: &Facts, findings: &mut Findings) {
         found.entry(program).or_default().entry(version).or_default().push(owner)
     };
     note("Sixfold", facts.version.as_str(), "this command");
-    if let Ok(control) = &facts.control {
-        let version = control.survey.health.version.as_deref();
-        note("Sixfold", version.unwrap_or("0.2.0 or older"), "the control plane");
+    let control = facts.control.as_ref().ok();
+    let control_version = control.and_then(|control| control.survey.health.version.as_deref());
+    if control.is_some() {
+        note("Sixfold", control_version.unwrap_or("0.2.0 or older"), "the control plane");
     }
     for (host, answers) in facts.answers() {
         note("Sixfold", answers.report.installed_version.as_str(), host);
@@ -292,9 +293,15 @@ pub(crate) fn versions(facts: &Facts, findings: &mut Findings) {
             services.map(|service| &service.name).chain(&answers.report.outdated_instances);
         let outdated =
             Vec::from_iter(outdated.map(String::as_str).collect::<BTreeSet<_>>()).join(", ");
-        if !outdated.is_empty() {
-            let message =
-                format!("{host}: a newer program or library is installed than runs in {outdated}");
+        if let Some(running) = answers.report.newer_running_version(control_version) {
+            let installed = &answers.report.installed_version;
+            findings.problem(
+                Level::Warning,
+                format!("{host}: the installed Sixfold {installed} is older than {running}, which already runs"),
+                format!("install Sixfold {running} there before anything restarts; Sixfold cannot be downgraded"),
+            );
+        } else if !outdated.is_empty() {
+            let message = format!("{host}: a replaced program or library still runs in {outdated}");
             findings.problem(Level::Warning, message, "run `sixfold upgrade`");
         }
     }

@@ -429,6 +429,12 @@ fn versions_may_differ_between_hosts_or_from_what_runs() {
     let newer = [("postgresql 15".to_owned(), "15.10".to_owned())].into();
     expect(|facts| host2(facts).servers = newer, &skew("15.10 (host2); 15.9 (host1, host3)"));
     expect(|facts| host2(facts).report.services[0].is_outdated = true, &skew("sixfold upgrade"));
+    let downgraded = |facts: &mut Facts| {
+        host2(facts).report.installed_version = "0.9".to_owned();
+        host2(facts).report.services[0].is_outdated = true;
+    };
+    let older = ("versions", Warning, "host2: the installed Sixfold 0.9 is older than 1.0");
+    expect(downgraded, &[older, ("versions", Warning, "install the newest")]);
 }
 
 #[test]
