@@ -162,6 +162,12 @@ impl Installation {
         let issue = "cert issue admin/bob --out . --dir host1/etc/sixfold-tls";
         run(self.program(&sixfold_binary()).args(issue.split(' ')))?;
         says(&elsewhere("admin-bob", "cluster list")?, "main")?;
+        // Release 0.4 issued identities without this file.
+        let (addresses, aside) = (self.path("admin-bob/control"), self.path("control.aside"));
+        std::fs::rename(&addresses, &aside)?;
+        let error = elsewhere("admin-bob", "cluster list").err().context("it has succeeded")?;
+        says(&format!("{error:#}"), "does not name the control hosts")?;
+        std::fs::rename(&aside, &addresses)?;
         let status = elsewhere("admin-bob", "key status")?;
         says(&status, "backup of main (")?;
         ensure!(!status.contains("warning") && !status.contains("first: none"), "{status}");

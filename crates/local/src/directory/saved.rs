@@ -215,7 +215,16 @@ impl Layout {
         let none = || {
             let dir = self.shell_word();
             // A command also comes to the default directory when nothing has selected an installation.
-            let otherwise = if self.dir.ends_with("sixfold-dev") {
+            let is_default = self.dir.ends_with("sixfold-dev");
+            let given = tls::installed();
+            if is_default && given.is_some_and(|own| own.snapshot().control_addresses().is_empty())
+            {
+                return format!(
+                    "your identity does not name the control hosts, and there is no cluster in {dir}; give \
+                     --control HOST:7300, or have the identity issued again on a control host"
+                );
+            }
+            let otherwise = if is_default {
                 ". To use an installation instead, set SIXFOLD_TLS to your identity's directory, or set this host up \
                  with `sixfold init` or `sixfold join`"
             } else {
