@@ -15,8 +15,8 @@ use crate::server::worker::Worker;
 /// Starts sampling the instance in this directory; returns the routes that serve the result.
 pub(crate) fn start(dir: &Path, metrics: &Metrics) -> anyhow::Result<axum::Router> {
     let worker = Worker::new(dir);
-    let sampler =
-        Sampler::start(dir, metrics, move || Ok(with_clients(decode(&worker.sample()?))))?;
+    let sample = move || Ok(with_clients(with_idle_holders(decode(&worker.sample()?))));
+    let sampler = Sampler::start(dir, metrics, sample)?;
     Ok(insight::routes(sampler, dir, log_files))
 }
 
@@ -64,6 +64,23 @@ fn wait(class: &str, name: &str) -> String {
         ("IO", "WALSync" | "WalSync") | ("LWLock", "WALWrite") => COMMIT_QUORUM.to_owned(),
         _ => format!("{class}:{name}"),
     }
+}
+
+/// The worker leaves out sessions that have no transaction, but such a session can still hold an advisory lock.
+fn with_idle_holders(mut sample: Sample) -> Sample {
+    let waiting = sample.sessions.iter().filter(|it| it.wait.as_deref() == Some("Lock:advisory"));
+    let mut holders = BTreeSet::from_iter(waiting.flat_map(|session| session.blocked_by.clone()));
+    // Zero stands for a prepared transaction.
+    holders.retain(|id| *id != 0 && sample.sessions.iter().all(|session| session.id != *id));
+    sample.sessions.extend(holders.into_iter().map(|id| Session {
+        id,
+        client: String::new(),
+        wait: None,
+        statement: statement_text::read(b""),
+        seconds: 0.0,
+        blocked_by: Vec::new(),
+    }));
+    sample
 }
 
 /// A process's title has the names that the worker could not look up without the catalogs.
