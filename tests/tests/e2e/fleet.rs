@@ -73,10 +73,7 @@ fn new_nodes_get_their_share_of_a_volume_once_the_balancer_runs() -> Result<()> 
     })?;
     ensure!(balance(&cluster, &[])?["nodes"][0]["state"] != "up", "a1 is down");
     let summary = cluster.sixfold(&["status", "--detail"])?;
-    ensure!(
-        summary.lines().count() < 60 && summary.contains(" 4 healthy copies: "),
-        "{summary}"
-    );
+    ensure!(summary.lines().count() < 60 && summary.contains(" 4 healthy copies: "), "{summary}");
     let page: Value =
         serde_json::from_str(&cluster.sixfold(&["status", "--groups=3-4", "--json"])?)?;
     ensure!(page["groups"][1]["id"] == 4 && page["groups"][2].is_null(), "{page:#}");
