@@ -3,6 +3,7 @@
 mod awaited_ports;
 mod failed_starts;
 mod pools;
+mod sizes;
 mod unreadable;
 
 use std::collections::BTreeSet;
@@ -387,54 +388,6 @@ fn a_removed_host_loses_its_instances_and_listeners_and_cannot_register() {
         HostRegistration { host, installation: None, clusters: Vec::new(), external: None };
     let refusal = hosts::check(&world.fleet(), &registration).expect_err("removed");
     assert!(refusal.message.contains("was removed"), "{}", refusal.message);
-}
-
-#[test]
-fn a_class_goes_where_it_fits_and_waits_for_a_host_that_has_not_reported() {
-    use registry::sizes::{RESOURCES, Size, class_edits};
-    let mut world = World::new("0/24");
-    world.create("main", None, &[]).expect("valid");
-    let add = |world: &mut World, request: u64| {
-        let options = class_edits("db.r6g.large", None).expect("a class").into();
-        let spec =
-            InstanceDefinition { name: format!("i{request}"), options, ..Default::default() };
-        world.change(request, vec![ClusterUpdate::AddInstance(spec)]).expect("valid");
-        let new = world.main().instances.last().expect("added");
-        (new.listener.host.clone(), Size::of(new).map(|size| size.memory_bytes >> 30))
-    };
-    assert_eq!(add(&mut world, 1).1, None);
-    for (host, gib) in [("a", 8_u64), ("b", 8), ("c", 24)] {
-        let (key, value) =
-            (format!("{RESOURCES}{host}"), serde_json::json!({ "memory_bytes": gib << 30 }));
-        world.records.documents.insert(key.clone(), registry::Document { key, version: 1, value });
-    }
-    assert_eq!(add(&mut world, 2), ("c".to_owned(), Some(16)));
-    assert_eq!(add(&mut world, 3).1, Some(4));
-}
-
-#[test]
-fn an_instance_of_mysql_gets_no_less_memory_than_its_server_needs() {
-    use registry::sizes::{RESOURCES, Size, class_edits};
-    let mut world = World::new("0/24");
-    world.create("main", None, &[]).expect("valid");
-    let mysql = EngineVersion::new("mysql", "8.4");
-    world.store(Some(ClusterRecord { engine: mysql.clone(), ..world.main().clone() }));
-    for (name, host) in &mut world.records.hosts {
-        host.engines = vec![mysql.clone()];
-        let (key, value) =
-            (format!("{RESOURCES}{name}"), serde_json::json!({ "memory_bytes": 3_u64 << 30 }));
-        world.records.documents.insert(key.clone(), registry::Document { key, version: 1, value });
-    }
-    let mut add = |request: u64, class: &str| {
-        let options = class_edits(class, None).expect("a class").into();
-        let spec =
-            InstanceDefinition { name: format!("i{request}"), options, ..Default::default() };
-        world.change(request, vec![ClusterUpdate::AddInstance(spec)])?;
-        Ok(world.main().instances.last().and_then(Size::of).map(|size| size.memory_bytes >> 30))
-    };
-    assert_eq!(add(1, "db.t4g.micro"), Err(ProblemCode::Invalid));
-    assert_eq!(add(2, "db.t4g.small"), Ok(Some(2)));
-    assert_eq!(add(3, "db.r6g.large"), Ok(Some(2)));
 }
 
 #[test]
