@@ -22,6 +22,8 @@ pub(crate) const COMPRESSED_QUERY: u8 = 165;
 const LOAD_QUERY: u8 = 18;
 const TABLE_MAP: u8 = 19;
 const INCIDENT: u8 = 26;
+/// A commit, and the prepare of an XA transaction.
+const TRANSACTION_END: [u8; 2] = [16, 38];
 /// MariaDB's, plain and compressed, and then MySQL's.
 const INSERT: [u8; 3] = [23, 166, 30];
 const UPDATE: [u8; 4] = [24, 167, 31, PARTIAL_UPDATE];
@@ -87,7 +89,7 @@ pub enum Risk {
 pub struct Changes {
     /// The tables that it may write to.
     pub tables: BTreeSet<TableName>,
-    /// Those for which it has rows that lack columns, or rows that were inserted without checks.
+    /// Those for which it has rows that lack columns or were inserted without checks, and those of which it may lack rows.
     pub inexact: BTreeSet<TableName>,
     /// Those that may be system-versioned and have got history that the log does not have.
     pub risks: BTreeSet<(TableName, Risk)>,
@@ -121,6 +123,10 @@ impl Changes {
             PAYLOAD => self.add_payload(body),
             _ if INSERT.contains(&kind) || UPDATE.contains(&kind) || DELETE.contains(&kind) => {
                 self.add_rows(kind, body)
+            }
+            _ if TRANSACTION_END.contains(&kind) => {
+                self.abandon_statement();
+                Some(())
             }
             _ => Some(()),
         };
@@ -168,6 +174,9 @@ impl Changes {
         let name = (take_name(&mut rest)?, take_name(&mut rest)?);
         let count = take_count(&mut rest)?;
         let timestamps = rest.get(..count)?.iter().filter(|kind| TIMESTAMP.contains(kind)).count();
+        if self.statement.iter().any(|table| table.id == id) {
+            self.abandon_statement();
+        }
         if !self.tables.contains(&name) {
             self.tables.insert(name.clone());
         }
@@ -213,6 +222,11 @@ impl Changes {
         Some(())
     }
 
+    /// For a statement whose last rows never came. MySQL drops those if a later statement fails under `LOCK TABLES`.
+    fn abandon_statement(&mut self) {
+        self.inexact.extend(self.statement.iter().map(|table| table.name.clone()));
+    }
+
     fn end_statement(&mut self) {
         let changed = self.statement.iter().filter(|table| table.is_changed).count();
         for table in self.statement.drain(..).filter(|table| table.may_be_versioned) {
@@ -249,6 +263,16 @@ mod tests {
         let mut changes = Changes::default();
         events.iter().for_each(|event| _ = changes.add(event));
         changes
+    }
+
+    #[test]
+    fn the_tables_of_a_statement_without_an_end_are_inexact() {
+        let (whole, commit) = (statement(23, 1, 0, &[3]), event(16, 0, 0, &[]));
+        let inexact = |parts: &[&[Vec<u8>]]| changes(&parts.concat()).inexact.len();
+        let commit = std::slice::from_ref(&commit);
+        assert_eq!(inexact(&[&whole, &whole, commit]), 0);
+        assert_eq!(inexact(&[&whole[..2], commit]), 2);
+        assert_eq!(inexact(&[&whole[..2], &whole, commit]), 2);
     }
 
     #[test]

@@ -102,7 +102,7 @@ fn on_command(shim: &Shim, session: Session, event: &Event) -> Refusal {
             return drain::has_client()
                 .then(|| reader::begin_command(shim, session, event.kind))?;
         }
-        (_, false) => notes::end_command(shim, session),
+        (_, false) => notes::end_command(shim, session, event.status != 0),
         (_, true) => drain::end_command(shim, reader::state(session)),
     }
     None
@@ -111,7 +111,9 @@ fn on_command(shim: &Shim, session: Session, event: &Event) -> Refusal {
 fn on_statement(shim: &Shim, session: Session, event: &Event, statement: Statement<'_>) -> Refusal {
     if matches!(event.when, STATEMENT_ENDS | NESTED_STATEMENT_ENDS) {
         rebuilds::end_statement();
-        if event.when == STATEMENT_ENDS && shim.setup.is_replica && event.status == 0 {
+        if !shim.setup.is_replica {
+            notes::end_statement(shim, session, statement.kind, event.status != 0);
+        } else if event.when == STATEMENT_ENDS && event.status == 0 {
             peers::end_statement(session, statement);
         }
         return None;

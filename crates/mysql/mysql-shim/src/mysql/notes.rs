@@ -33,6 +33,8 @@ struct Notes {
     is_pending: Cell<bool>,
     /// The time zone in which the transaction has first changed rows.
     zone: Cell<Option<usize>>,
+    /// A statement that may have changed rows has ended under `LOCK TABLES`, and its transaction has not.
+    has_earlier_rows: Cell<bool>,
 }
 
 /// The thread of a scheduled event has no commands.
@@ -117,9 +119,31 @@ pub fn begin_statement(shim: &Shim, session: Session, Statement { kind, text }: 
     });
 }
 
-pub fn end_command(shim: &Shim, session: Session) {
+/// Under `LOCK TABLES`, MySQL holds back the last rows of a statement that has involved other tables, as through a foreign key.
+/// If a later statement of the transaction fails, those rows are committed but left out of the binary log.
+fn after_error(shim: &Shim, session: Session) {
+    NOTES.with(|notes| {
+        if notes.has_earlier_rows.get() && session.has_locked_tables() {
+            notes.open(shim);
+        }
+    });
+}
+
+pub fn end_statement(shim: &Shim, session: Session, kind: &str, has_failed: bool) {
+    if has_failed {
+        after_error(shim, session);
+    } else if is_among(CHANGING_ROWS, kind) && session.has_locked_tables() {
+        NOTES.with(|notes| notes.has_earlier_rows.set(true));
+    }
+}
+
+pub fn end_command(shim: &Shim, session: Session, has_failed: bool) {
+    if has_failed {
+        after_error(shim, session);
+    }
     NOTES.with(|notes| {
         let is_in_transaction = session.is_in_transaction();
+        notes.has_earlier_rows.set(notes.has_earlier_rows.get() && is_in_transaction);
         notes.is_pending.set(notes.is_open.get() && is_in_transaction);
         notes.zone.set(notes.zone.get().filter(|_| is_in_transaction));
         notes.close(shim);

@@ -159,6 +159,7 @@ impl Workload {
 /// On a stock 9.7, a `REPLACE` of the parent keeps the child, and its replay deletes that.
 const FAMILY: &str = "CREATE DATABASE known; USE known; CREATE TABLE parent (id INT PRIMARY KEY);
     CREATE TABLE child (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE);
+    CREATE TABLE note (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES parent (id));
     INSERT INTO parent VALUES (1), (2); INSERT INTO child VALUES (1, 1), (2, 2)";
 
 fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
@@ -177,6 +178,13 @@ fn check_seeds(import: &mut Import<'_>, seeds: &[u64]) -> Result<()> {
         import.wait_for("caught up and compared")?;
         work(3)?;
         login(port, "root", "")?.query("REPLACE INTO known.parent VALUES (2)")?;
+        // After the error, MySQL leaves the inserted row out of its binary log.
+        let mut locker = login(port, "root", "")?;
+        locker.query(
+            "USE known; SET autocommit = 0; LOCK TABLES note WRITE; INSERT INTO note (id) VALUES (1)",
+        )?;
+        ensure!(locker.query("INSERT INTO note VALUES (2, 99)").is_err());
+        locker.query("COMMIT; UNLOCK TABLES")?;
         let comparison = import.cut_over(&[])?;
         ensure!(comparison["kind"] != "skipped", "{comparison}");
         println!("seeds {seeds:?}: {comparison}");

@@ -118,6 +118,16 @@ fn check_with(series: &str, options: &[&str]) -> Result<()> {
         pair.compare().context(script)?;
         ensure!(may_move || stops()? == before, "it has moved after {script}\n{}", log()?);
     }
+    // After each of these errors, MySQL leaves the inserted row out of its binary log.
+    for (id, failing) in [(7, "INSERT INTO child VALUES (9, 99)"), (8, "TABLE prices")] {
+        let mut session = connect(cluster.writer_port())?;
+        session.query(&format!(
+            "USE f; SET autocommit = 0; LOCK TABLES child WRITE; INSERT INTO child (id) VALUES ({id})"
+        ))?;
+        ensure!(session.query(failing).is_err(), "{failing}");
+        session.query("COMMIT; UNLOCK TABLES")?;
+        pair.compare().context(failing)?;
+    }
     ensure!(!log()?.contains("replication failed"), "{}", log()?);
     check_seeds(&cluster, &mut pair, Some(&TEMPLATES))
 }
