@@ -101,8 +101,13 @@ fn hosts_are_drained_added_removed_and_replaced() -> Result<()> {
             Ok(())
         })?;
         installation.hosts.on(1, "systemctl start sixfold-etcd")?;
-        let refusal = installation.json(1, "host remove host3 --yes --control 10.0.0.1:7300,10.0.0.2:7300 --tls /etc/sixfold-tls/admin-host1");
-        ensure!(refusal.is_err_and(|error| format!("{error:#}").contains("no other host to take them over")));
+        // Until that etcd has joined the others, the refusal may have another reason.
+        eventually(|| {
+            let remove = "host remove host3 --yes --control 10.0.0.1:7300,10.0.0.2:7300 --tls /etc/sixfold-tls/admin-host1";
+            let refusal = installation.json(1, remove).err().context("removed")?;
+            ensure!(format!("{refusal:#}").contains("no other host to take them over"), "{refusal:#}");
+            Ok(())
+        })?;
 
         installation.hosts.format_disk(4)?;
         installation.hosts.boot(&[4])?;

@@ -128,7 +128,7 @@ fn replace_server(installation: &Installation) -> Result<()> {
     let replace = "for file in $(find /opt/sixfold -type f -name mysqld); do cp -p $file new; mv new $file; done";
     (1..=3).try_for_each(|host| installation.hosts.on(host, replace).map(drop))?;
     let found = installation.hosts.on(1, "sixfold doctor || true")?;
-    ensure!(found.matches("is installed than runs in shop-").count() == 2, "{found}");
+    ensure!(found.matches("still runs in shop-").count() == 2, "{found}");
     let restarted = &installation.json(2, "upgrade")?["restarted"];
     ensure!(*restarted == expected, "{restarted:#}");
     instances(installation).map(drop)
