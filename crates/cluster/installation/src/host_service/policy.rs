@@ -22,6 +22,8 @@ use crate::policy::{self, HostFiles, own_rules};
 
 /// The service begins to listen when it has caught up, or after so long.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+/// Every process reads its TLS files twice in this time.
+const FILES_READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// Held during a round.
 static FOLLOWER: LazyLock<Mutex<(Follower, own_rules::Checked)>> = LazyLock::new(Mutex::default);
@@ -41,6 +43,7 @@ pub(super) fn routes() -> Router<Arc<Context>> {
     let synchronize = |State(context)| {
         respond(context, |context| {
             follow(context)?;
+            wait_for_revocations();
             status(context)
         })
     };
@@ -69,6 +72,13 @@ pub(super) fn start(context: &Arc<Context>) -> anyhow::Result<()> {
         .context("cannot start a thread")?;
     first_round.recv_timeout(CAUGHT_UP_WITHIN).ok();
     Ok(())
+}
+
+/// The caller takes this host's answer to mean that its processes refuse what has been revoked.
+fn wait_for_revocations() {
+    let list = tls::installed().and_then(|own| own.directory().join("revoked").metadata().ok());
+    let age = list.and_then(|list| list.modified().ok()?.elapsed().ok());
+    std::thread::sleep(FILES_READ_WITHIN.saturating_sub(age.unwrap_or(Duration::MAX)));
 }
 
 fn outcome() -> MutexGuard<'static, Outcome> {
