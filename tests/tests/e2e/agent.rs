@@ -246,7 +246,11 @@ mod full {
         let writer = endpoint(&create_shop(&dev)?, "writer")?;
         run(&dev, "add-instance shop", &[])?;
         connect(writer, APP)?.batch_execute("create table t as select 7 as n")?;
-        run(&dev, "modify shop --set shared_preload_libraries=nowhere", &[])?;
+        let words = ["cluster", "modify", "shop", "--set", "shared_preload_libraries=nowhere"];
+        let output = dev.try_sixfold(&words)?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        let warning = "warning: shared_preload_libraries: the library `nowhere` is not installed";
+        ensure!(output.status.success() && said.contains(warning), "{said}");
         let failed = run(&dev, "reboot shop shop-1", &[]).err().context("it started")?;
         let said = failed.to_string();
         ensure!(said.split("\n--- ").next().is_some_and(|it| it.contains("nowhere")), "{said}");

@@ -69,6 +69,13 @@ pub fn check_parameters(
         progress.say(&format!(
             "warning: {engine} is not installed here, so the parameters are only checked at a reboot"
         ));
+    } else if let Unchecked::Warn(progress) = unchecked
+        && let Err(missing) = known.check_libraries(engine, all)
+    {
+        // It is no refusal, because the instances' hosts may have libraries that this machine lacks.
+        progress.say(&format!(
+            "warning: {missing:#}. Only this machine was checked. An instance whose host lacks such a library fails at its next start, or refuses new sessions; correct the name, or install the library on every host"
+        ));
     }
     Ok(())
 }

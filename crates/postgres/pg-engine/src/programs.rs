@@ -16,6 +16,14 @@ use system::say;
 
 /// From this minor release on, PostgreSQL 15 ignores a free space map entry past the relation's end.
 const MINOR_MIN: u32 = 7;
+/// The parameters that list libraries, each with the directory of `$libdir` to which it confines a bare name.
+const PRELOADS: [(&str, Option<&str>); 3] = [
+    ("shared_preload_libraries", None),
+    ("session_preload_libraries", None),
+    ("local_preload_libraries", Some("plugins")),
+];
+/// Enough for two swapped letters.
+const TYPO_BYTES_MAX: usize = 2;
 
 /// `SIXFOLD_PG_BIN`.
 pub(crate) fn from_environment() -> Option<PathBuf> {
@@ -89,17 +97,44 @@ pub(crate) fn check_settings(programs: &Path, all: &Parameters) -> anyhow::Resul
 pub(crate) fn check_libraries(engine: &EngineVersion, all: &Parameters) -> anyhow::Result<()> {
     let value = |name| all.get(name).map(|value| value.trim_matches('\''));
     let search_path = value("dynamic_library_path").unwrap_or("$libdir");
-    for parameter in ["shared_preload_libraries", "session_preload_libraries"] {
+    let mut missing = Vec::new();
+    for (parameter, directory) in PRELOADS {
         let Some(list) = value(parameter) else { continue };
         let Some(libdir) = library_directory(&of_version(engine)?) else { break };
-        let mut names = list.split(',').map(|name| name.trim().trim_matches('"'));
-        if let Some(name) = names
-            .find(|name| !name.is_empty() && find_library(name, &libdir, search_path).is_none())
-        {
-            bail!("{parameter}: the library `{name:.80}` is not installed for {engine}");
+        for name in list.split(',').map(|name| name.trim().trim_matches('"')) {
+            let path = match directory {
+                Some(directory) if !name.contains('/') => format!("$libdir/{directory}/{name}"),
+                _ => name.to_owned(),
+            };
+            if !name.is_empty() && find_library(&path, &libdir, search_path).is_none() {
+                let hint = similar_library(name, &libdir.join(directory.unwrap_or_default()))
+                    .map(|similar| format!(" (did you mean `{similar}`?)"))
+                    .unwrap_or_default();
+                missing.push(format!(
+                    "{parameter}: the library `{path:.80}` is not installed for {engine}{hint}"
+                ));
+            }
         }
     }
+    anyhow::ensure!(missing.is_empty(), "{}", missing.join("; "));
     Ok(())
+}
+
+/// The library in this directory whose name is nearest, if a typing mistake can explain the difference.
+fn similar_library(name: &str, directory: &Path) -> Option<String> {
+    let files = std::fs::read_dir(directory).ok()?.flatten();
+    let installed =
+        files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".so")?.to_owned()));
+    let (difference, nearest) =
+        installed.map(|other| (differing_bytes(name, &other), other)).min()?;
+    (1..=TYPO_BYTES_MAX).contains(&difference).then_some(nearest)
+}
+
+/// The length of the longer name without the beginning and the end that both share.
+fn differing_bytes(one: &str, other: &str) -> usize {
+    let start = one.bytes().zip(other.bytes()).take_while(|(left, right)| left == right).count();
+    let from_end = one.bytes().skip(start).rev().zip(other.bytes().skip(start).rev());
+    one.len().max(other.len()) - start - from_end.take_while(|(left, right)| left == right).count()
 }
 
 /// A warning for a release before 15.[`MINOR_MIN`].
@@ -146,6 +181,29 @@ mod tests {
         ] {
             let refusal = check(name, value).expect_err(name).to_string();
             assert!(refusal.contains(name) && !refusal.contains(" file "), "{refusal}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn each_missing_library_is_named_with_a_similar_one() -> anyhow::Result<()> {
+        let release = programs::release(&choose(None, from_environment().as_deref())?)?;
+        let engine =
+            EngineVersion { name: "postgresql".to_owned(), version: release.version.to_string() };
+        let check =
+            |name: &str, list: &str| check_libraries(&engine, &[(name.into(), list.into())].into());
+        check("shared_preload_libraries", "'plpgsql, \"$libdir/plpgsql\"'")?;
+        check("local_preload_libraries", "")?;
+        let no_hint = format!("for {engine}");
+        for (name, list, end) in [
+            ("shared_preload_libraries", "nowhere, plpgsq", " (did you mean `plpgsql`?)"),
+            ("session_preload_libraries", "plgpsql", " (did you mean `plpgsql`?)"),
+            ("session_preload_libraries", "nowhere", no_hint.as_str()),
+            ("local_preload_libraries", "plpgsql", no_hint.as_str()),
+        ] {
+            let said = check(name, list).expect_err(list).to_string();
+            assert!(said.starts_with(name) && said.ends_with(end), "{said}");
+            assert!(list.split(", ").all(|library| said.contains(library)), "{said}");
         }
         Ok(())
     }
