@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use system::signals;
 
 use super::policy::{PolicyStatus, STATUS};
-use super::remote::{RemoteHost, Unanswered, at_once};
+use super::remote::{RemoteHost, Unanswered, at_once, put_reachable_first};
 
 /// `POST` takes a [`RemoteCommand`], and returns its id.
 pub(crate) const START: &str = "/host/commands";
@@ -78,7 +78,10 @@ pub fn run_remotely(
     command: &RemoteCommand,
 ) -> anyhow::Result<Result<u8, anyhow::Error>> {
     let mut silence = anyhow::anyhow!("{control} has no address");
-    for host in hosts(control) {
+    let mut hosts = Vec::from_iter(hosts(control));
+    put_reachable_first(&mut hosts);
+    // The command itself goes to one host at a time, and to the next only if it is known not to have started.
+    for host in hosts {
         match host.post(START, command) {
             Ok(id) => return follow(&host, id).map(Ok),
             Err(error) if error.downcast_ref::<Unanswered>().is_some_and(|why| why.did_nothing) => {

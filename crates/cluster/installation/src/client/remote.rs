@@ -3,8 +3,8 @@
 use std::io::ErrorKind::{
     BrokenPipe, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable,
 };
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -22,6 +22,8 @@ use crate::host::plan::Host;
 pub const REFUSED_IDENTITY: &str = "your certificate was probably revoked, has expired or is from a replaced CA; \
     ask an administrator for a new identity";
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// How long an address is tried alone before the next one is tried too.
+const HEAD_START: Duration = Duration::from_millis(100);
 const READ_WITHIN: Duration = Duration::from_secs(15);
 /// A change may have to wait for a service to stop.
 const CHANGE_WITHIN: Duration = Duration::from_secs(120);
@@ -180,6 +182,33 @@ pub(crate) fn reports(hosts: &[RemoteHost]) -> Vec<anyhow::Result<HostReport>> {
     at_once(hosts, RemoteHost::report)
 }
 
+/// Moves the first host that accepts a connection to the front, so that a request need not wait for a dead one.
+pub(crate) fn put_reachable_first(hosts: &mut [RemoteHost]) {
+    let addresses = hosts.iter().map(|host| SocketAddr::new(host.address, HOST_PORT));
+    if let Some(index) = first_to_accept(addresses) {
+        hosts.rotate_left(index);
+    }
+}
+
+/// The index of the address that first accepts a connection. Nothing is sent, and slower attempts are not waited for.
+fn first_to_accept(addresses: impl IntoIterator<Item = SocketAddr>) -> Option<usize> {
+    let (sender, accepted) = mpsc::sync_channel(1);
+    for (index, address) in addresses.into_iter().enumerate() {
+        let sender = sender.clone();
+        let connect = move || {
+            if TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok() {
+                sender.try_send(index).ok();
+            }
+        };
+        std::thread::Builder::new().name("connect".to_owned()).spawn(connect).ok()?;
+        if let Ok(first) = accepted.recv_timeout(HEAD_START) {
+            return Some(first);
+        }
+    }
+    drop(sender);
+    accepted.recv_timeout(CONNECT_WITHIN).ok()
+}
+
 /// Asks about each in a thread of its own, and returns the answers in the same order.
 pub(crate) fn at_once<T: Sync, A: Send>(all: &[T], ask: impl Fn(&T) -> A + Sync) -> Vec<A> {
     std::thread::scope(|scope| {
@@ -189,4 +218,26 @@ pub(crate) fn at_once<T: Sync, A: Send>(all: &[T], ask: impl Fn(&T) -> A + Sync)
             .map(|answer| answer.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn an_address_that_does_not_answer_is_not_waited_for() -> anyhow::Result<()> {
+        let (full, open) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+        let addresses = [full.local_addr()?, open.local_addr()?];
+        // With its queue full, a listener ignores further connections, as a dead host does.
+        rustix::net::listen(&full, 0)?;
+        let _queued = TcpStream::connect(addresses[0])?;
+        let begun = Instant::now();
+        assert_eq!(first_to_accept(addresses), Some(1));
+        assert!(begun.elapsed() < CONNECT_WITHIN);
+        assert_eq!(first_to_accept([addresses[0]]), None);
+        Ok(())
+    }
 }
