@@ -60,6 +60,17 @@ fn operations(control: &Client, name: &str) -> Vec<String> {
     all.iter().map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
 }
 
+/// Says so if the control plane runs another version than this command, as it does early in an upgrade.
+fn version_note(running: Option<&str>) -> Option<String> {
+    let (running, own) = (running.unwrap_or("0.2.0 or older"), env!("CARGO_PKG_VERSION"));
+    (running != own).then(|| {
+        format!(
+            "the control plane runs Sixfold {running}, but this command is {own}\n\
+             `sixfold upgrade` finishes an upgrade of the hosts; `sixfold doctor` compares all versions"
+        )
+    })
+}
+
 /// Adds what needs further requests. Returns a note if the volume still depends on a backup.
 fn complete(control: &Client, report: &mut Report) -> Option<String> {
     let files = status::lazy_restore(control, report);
@@ -116,6 +127,11 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
     }
     let (backup_is_off, is_local) =
         (args.cluster.backup_is_off(), args.cluster.deployment()?.is_none());
+    // It is about the installation, so only the first cluster has it.
+    let mut skew = health
+        .as_ref()
+        .filter(|_| !is_local)
+        .and_then(|health| version_note(health.version.as_deref()));
     let mut parts = Vec::new();
     for mut report in reports {
         let name = report.volume.name.clone();
@@ -139,7 +155,7 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
                 is_local,
                 now: Time::now(),
             };
-            parts.push(print::overview(&facts, notes.collect()));
+            parts.push(print::overview(&facts, notes.chain(skew.take()).collect()));
         }
         if is_detailed {
             page.select(&mut report.groups, |group| group.id)?;
@@ -147,4 +163,19 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
         }
     }
     print_result(&parts.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_control_plane_of_another_version_gets_a_note() {
+        assert_eq!(version_note(Some(env!("CARGO_PKG_VERSION"))), None);
+        let note = version_note(Some("0.3.0")).expect("the versions differ");
+        assert!(
+            note.contains("runs Sixfold 0.3.0") && note.contains("`sixfold upgrade`"),
+            "{note}"
+        );
+    }
 }
