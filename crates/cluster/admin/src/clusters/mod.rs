@@ -4,6 +4,7 @@ mod compat;
 mod delete;
 mod describe;
 mod effect;
+mod endpoints;
 mod instance_parameters;
 mod overtaken;
 mod requests;
@@ -19,6 +20,8 @@ pub use delete::delete_with_backup;
 pub use describe::{to_json, with_failure};
 #[doc(hidden)]
 pub use effect::wait_until_in_force;
+#[doc(hidden)]
+pub use endpoints::{endpoint_members, endpoint_warnings};
 pub use instance_parameters::{InstanceChange, checked_parameters};
 pub use requests::{
     CreateOptions, ModifyOptions, Requested, Settings, create, free_names, instance_spec, modify,

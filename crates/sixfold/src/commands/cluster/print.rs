@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::clusters::{Reasons, to_json};
+use admin::clusters::{Reasons, endpoint_warnings, to_json};
 use admin::declarations::{self, Effect};
 use admin::operation::{Record, Records};
 use admin::records::login::Login;
@@ -117,7 +117,8 @@ pub(super) fn cluster(
     out.extend(
         installation::host::endpoint_port_warnings(cluster).map(|warning| format!("\n{warning}")),
     );
-    out.extend(endpoints::warnings(status).iter().map(|warning| format!("\nwarning: {warning}")));
+    let warnings = endpoint_warnings(status);
+    out.extend(warnings.iter().map(|(warning, remedy)| format!("\nwarning: {warning}; {remedy}")));
     for (record, seen) in cluster.instances.iter().zip(&status.instances) {
         // The record has the size for the next start, and the server may still run with another.
         let when = if seen.pending_reboot { "from its next reboot, " } else { "" };

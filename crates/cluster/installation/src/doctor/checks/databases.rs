@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use admin::clusters::endpoint_warnings;
 use admin::declarations::{self, Effect};
 use admin::global::{HOW_TO_MATCH_RULES, Report};
 use input::size;
@@ -61,7 +62,10 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
             }
         }
     }
-    control.clusters.iter().for_each(|status| declaration(status, findings));
+    for status in &control.clusters {
+        declaration(status, findings);
+        empty_endpoints(status, findings);
+    }
     for ObservedCluster { cluster, .. } in &control.clusters {
         let zones: BTreeSet<&String> =
             cluster.instances.iter().map(|instance| &instance.zone).collect();
@@ -110,6 +114,16 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
         }
     }
     findings.otherwise("no cluster or instance has failed");
+}
+
+fn empty_endpoints(status: &ObservedCluster, findings: &mut Findings) {
+    if status.state == DbState::Deleting {
+        return;
+    }
+    for (warning, remedy) in endpoint_warnings(status) {
+        let message = format!("cluster {}: {warning}", status.cluster.name);
+        findings.problem(Level::Warning, message, remedy);
+    }
 }
 
 fn declaration(status: &ObservedCluster, findings: &mut Findings) {

@@ -187,7 +187,7 @@ fn a_host_without_mtu_probing_and_a_failing_download_are_named() {
 }
 
 #[test]
-fn blocked_logins_are_a_failure_and_what_a_pooler_cannot_represent_is_named_once() {
+fn blocked_logins_what_a_pooler_cannot_represent_and_an_empty_endpoint_are_named_once() {
     let endpoint = |name: &str, blocked: Option<&str>| {
         let warnings = json!({"logins_blocked": blocked, "unsupported": ["line 3"]});
         registry::EndpointRecord {
@@ -199,7 +199,17 @@ fn blocked_logins_are_a_failure_and_what_a_pooler_cannot_represent_is_named_once
                 .into(),
         }
     };
-    let endpoints = [endpoint("one", Some("no rules")), endpoint("two", None)];
+    let empty = registry::EndpointRecord {
+        name: "reports".to_owned(),
+        target: registry::EndpointTarget::Custom {
+            replicas_only: false,
+            members: vec!["removed".to_owned()],
+            excluded: Vec::new(),
+        },
+        listeners: Vec::new(),
+        options: registry::EndpointEdits::default().into(),
+    };
+    let endpoints = [endpoint("one", Some("no rules")), endpoint("two", None), empty];
     let cluster = json!({"name": "shop", "endpoints": endpoints});
     let status = json!({"cluster": cluster, "state": "available", "instances": []});
     expect(
@@ -207,6 +217,7 @@ fn blocked_logins_are_a_failure_and_what_a_pooler_cannot_represent_is_named_once
         &[
             ("clusters", Failure, "logins are blocked at one: no rules"),
             ("clusters", Warning, "at one and two: line 3"),
+            ("clusters", Warning, "cluster shop: endpoint reports has no members"),
         ],
     );
 }
