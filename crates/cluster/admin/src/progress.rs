@@ -9,6 +9,8 @@ use runtime::Age as _;
 const STEP_REPORT_EVERY: Duration = Duration::from_secs(2);
 const WAIT_REPORT_EVERY: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Begins each line of an import that has its copy and waits for the cutover.
+pub(crate) const FOLLOWING: &str = "following the source: ";
 
 /// The caller's side of a long operation.
 pub trait Progress: Sync {

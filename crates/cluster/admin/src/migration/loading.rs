@@ -14,6 +14,7 @@ use runtime::Age as _;
 use super::clones::{clone, scratch_options};
 use super::outcomes::{Destination, Imported, Outcome, Proof, Step};
 use crate::engines::EngineRef;
+use crate::progress::FOLLOWING;
 use crate::scratch::{Scratch, ScratchOptions, wait_for_abandoned};
 use crate::{Progress, volumes};
 
@@ -229,7 +230,7 @@ impl<'a> Loading<'a> {
             {
                 self.context.note_caught_up(is_caught_up);
                 if std::mem::replace(&mut said, state) != said {
-                    self.progress.say(&format!("following the source: {said}"));
+                    self.progress.say(&format!("{FOLLOWING}{said}"));
                 }
             }
             runtime::sleep(POLL_EVERY);

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::claim::EXPIRES_AFTER;
 use super::kinds::kind_of;
 use super::record::Record;
+use crate::progress::FOLLOWING;
 
 const IMPORT: &str = "import";
 const IMPORT_STEPS: [&str; 2] = ["copy and follow the source", "cut over"];
@@ -118,7 +119,10 @@ impl fmt::Display for Summary {
         write!(f, "step {step} of {steps}, {step_name}")?;
         match (self.state, &self.detail, &self.problem) {
             (State::Cancelling, ..) => return f.write_str(": being cancelled"),
-            (State::Running, Some(detail), _) => return write!(f, ": {detail}"),
+            (State::Running, Some(detail), _) => {
+                // The step's name has said that already.
+                return write!(f, ": {}", detail.strip_prefix(FOLLOWING).unwrap_or(detail));
+            }
             (State::Running, None, _) => return Ok(()),
             (State::Failed, _, problem) => {
                 return write!(f, ": failed: {}", problem.as_deref().unwrap_or_default());
@@ -129,7 +133,10 @@ impl fmt::Display for Summary {
             (State::Interrupted, _, None) => f.write_str(": no process runs it")?,
         }
         if self.kind == IMPORT {
-            f.write_str("; run its `sixfold import` again, or with --cancel")
+            f.write_str(
+                "; run its `sixfold import` again to resume it, or with --cancel to remove it. Until then, a PostgreSQL \
+                 source may keep its WAL and fill its disk",
+            )
         } else {
             write!(f, "; `sixfold operation resume {name}` goes on with it")
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use admin::global::differing_rules;
 use admin::nodes::Survey;
+use admin::operation::{Record, State};
 use registry::policy::Policy;
 use registry::sizes::Resources;
 use registry::{Client, HostMark, ProblemCode};
@@ -129,6 +130,13 @@ fn failed_download(survey: &Survey, mut volume: registry::VolumeInfo) -> Option<
     Some(Download::Unknown(format!("node {}: {why}", node.name)))
 }
 
+/// An older control plane may have no records of operations.
+fn interrupted_imports(client: &Client) -> Vec<String> {
+    let mut all = Record::all(client).unwrap_or_default();
+    all.retain(|record| record.is_import() && record.summary().state == State::Interrupted);
+    all.into_iter().map(|record| record.name).collect()
+}
+
 fn ask_control(client: &Client) -> Result<Control, registry::Error> {
     let begun = Instant::now();
     while client.health()?.is_new_leader && begun.elapsed() < SETTLES_WITHIN {
@@ -142,6 +150,7 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
     };
     Ok(Control {
         failed_downloads: failed_downloads(&survey),
+        interrupted_imports: interrupted_imports(client),
         survey,
         clusters: client.observe_clusters()?,
         agents: client.hosts()?,

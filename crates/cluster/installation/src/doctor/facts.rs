@@ -74,6 +74,8 @@ pub(crate) struct Control {
     pub replicas: Vec<registry::ReplicaHealth>,
     /// By volume, what is wrong with a lazy restore's download.
     pub failed_downloads: Vec<(String, Download)>,
+    /// The volumes whose import is unfinished, and which no process runs.
+    pub interrupted_imports: Vec<String>,
 }
 
 impl Control {

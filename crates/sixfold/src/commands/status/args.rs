@@ -13,9 +13,9 @@ use crate::cli::groups::GroupPage;
   sixfold status --groups 200-219                    some groups of a large volume
   sixfold status --json | jq .volume
 
-Without a name it shows every cluster, but --detail, --groups and --json show only `main`. The exit status is 0
-whatever the answers are, and 1 if an installation's control plane cannot be asked. For a health check, use
-`sixfold doctor`.
+Without a name it shows every cluster and unfinished import, but --detail, --groups and --json show only `main`. The
+exit status is 0 whatever the answers are, and 1 if an installation's control plane cannot be asked. For a health
+check, use `sixfold doctor`.
 
 In the details, VCL is the WAL position up to which four of six copies are complete, VDL the end of the last whole
 record below it (the durable position), and SCL the position up to which one copy is complete.")]

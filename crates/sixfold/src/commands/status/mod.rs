@@ -71,6 +71,20 @@ fn version_note(running: Option<&str>) -> Option<String> {
     })
 }
 
+/// A paragraph for each import that the caller may see, other than those into the `shown` volumes, which have a note.
+fn other_imports(control: &Client, shown: &[Report]) -> Vec<String> {
+    let mut all = Record::all(control).unwrap_or_default();
+    all.retain(|record| {
+        record.is_import()
+            && shown.iter().all(|report| report.volume.name != record.name)
+            && delegated::scope().is_none_or(|scope| scope.covers(&record.name))
+    });
+    let describe = |import: &Record| {
+        format!("unfinished import into volume {}\n  {}\n", import.name, import.summary())
+    };
+    all.iter().map(describe).collect()
+}
+
 /// Adds what needs further requests. Returns a note if the volume still depends on a backup.
 fn complete(control: &Client, report: &mut Report) -> Option<String> {
     let files = status::lazy_restore(control, report);
@@ -119,10 +133,14 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
     let backup = answers.then(|| control.backup().ok()).flatten();
     let clusters = answers.then(|| control.observe_clusters().ok()).flatten().unwrap_or_default();
     let is_detailed = *detail || page.is_given();
+    let mut imports = Vec::new();
     if args.volume.given().is_none() && !is_detailed {
         let names = all_names(&control, &clusters, &args.volume);
         if names != [&*args.volume] {
             reports = look_at_each(&args.cluster, &names)?;
+        }
+        if answers {
+            imports = other_imports(&control, &reports);
         }
     }
     let (backup_is_off, is_local) =
@@ -162,6 +180,7 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
             parts.push(print::details(&report, page));
         }
     }
+    parts.extend(imports);
     print_result(&parts.join("\n"))
 }
 

@@ -344,6 +344,10 @@ fn cancels_an_import(site: &Site) -> Result<()> {
     };
     drop(follow()?);
     assert_eq!(site.operations()?[0]["state"], "interrupted");
+    let status = site.run("status")?;
+    let (_, import) =
+        status.split_once("unfinished import into volume moved\n").context(status.clone())?;
+    assert!(import.contains("again to resume it, or with --cancel"), "{status}");
     site.refused("operation resume moved", "run its `sixfold import` again")?;
     site.refused("operation cancel moved", "with --cancel")?;
     let _running = follow()?;

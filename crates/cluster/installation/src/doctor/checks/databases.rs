@@ -84,8 +84,18 @@ pub(crate) fn clusters(facts: &Facts, findings: &mut Findings) {
             );
         }
     }
+    for name in &control.interrupted_imports {
+        findings.problem(
+            Level::Warning,
+            format!("the import into volume {name} was interrupted, and a PostgreSQL source may keep its WAL and fill its disk"),
+            "run its `sixfold import` again to resume it, or with --cancel to remove it",
+        );
+    }
+    // Deleting an import's volume would leave its replication slot on the source.
+    let is_import = |name: &str| control.interrupted_imports.iter().any(|import| import == name);
     for volume in &survey.status.volumes {
-        if registry::final_name(&volume.name).is_some_and(|name| !registry::is_temporary(name)) {
+        let name = registry::final_name(&volume.name);
+        if name.is_some_and(|name| !registry::is_temporary(name) && !is_import(name)) {
             findings.problem(
                 Level::Warning,
                 format!("volume {} is a restore or clone that has not finished", volume.name),

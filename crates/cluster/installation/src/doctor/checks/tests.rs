@@ -63,6 +63,7 @@ fn healthy_control() -> Control {
         rule_differences: Vec::new(),
         replicas: Vec::new(),
         failed_downloads: Vec::new(),
+        interrupted_imports: Vec::new(),
     }
 }
 
@@ -277,6 +278,11 @@ fn an_unfinished_volume_is_named_and_lacks_no_quorum() {
         survey.status.volumes.push(clone);
     };
     expect(change, &[("clusters", Warning, "sixfold volume delete copy.cloning")]);
+    let of_an_import = |facts: &mut Facts| {
+        change(facts);
+        control(facts).interrupted_imports.push("copy".to_owned());
+    };
+    expect(of_an_import, &[("clusters", Warning, "import into volume copy was interrupted")]);
 }
 
 #[test]
