@@ -33,7 +33,16 @@ pub(crate) fn clone(
     }
     let pages = engines::of(version).pages_changed_by_restore();
     let hooks = (backup::Engine { restored_page, ..BACKUP_HOOKS }, &pages[..]);
-    clone_as(&context.control, source, (&name, version), hooks, &mut steps(progress))
+    // The phases of a clone mean nothing to a user who has asked for something else, so they share one line.
+    let purpose = match (NameSuffix::split(&source.name).1, suffix) {
+        (_, None | Some(NameSuffix::Importing)) => "creating the new volume from the copy",
+        (Some(NameSuffix::Loading), _) => "finishing the copy",
+        _ => "cloning the volume",
+    };
+    let mut report = steps(progress);
+    clone_as(&context.control, source, (&name, version), hooks, &mut |_, _, _| {
+        report(purpose, 0, 1)
+    })
 }
 
 pub(super) fn scratch_options(context: &Context) -> anyhow::Result<ScratchOptions> {

@@ -157,7 +157,7 @@ fn a_large_object_changes_after_its_comparison(cluster: &Cluster, source: &Sourc
         cluster,
         &["import", "--from", &source.url(), "--volume", "shop", "--cutover"],
     )?;
-    late.wait_for("contacting the storage nodes")?;
+    late.wait_for("finishing the copy")?;
     tests::cluster::signal(late.pid(), libc::SIGSTOP);
     source.run("shop", "begin read write; select lo_put(78, 0, 'y'); commit")?;
     tests::cluster::signal(late.pid(), libc::SIGCONT);
@@ -173,6 +173,8 @@ fn a_cancellation_leaves_nothing_whether_or_not_a_command_follows() -> Result<()
     let is_clean =
         |source: &Source| anyhow::Ok(source.leftovers()? == 0 && !has_volume(&cluster, "shop")?);
     let follower = follow(&cluster, &source)?;
+    let listed = cluster.sixfold(&["operation", "list"])?;
+    assert!(listed.contains("follow the source") && !listed.contains("following the"), "{listed}");
     cluster.sixfold(&["operation", "cancel", "shop"])?;
     assert!(follower.finish().is_err() && is_clean(&source)?);
 
