@@ -67,7 +67,7 @@ fn a_volume_is_rewound_twice_and_back_under_its_instances_and_endpoints() -> Res
     let attempt =
         |how: &[&str]| cluster.try_sixfold(&[&["volume", "rewind", "main"], how].concat());
     assert_refused(attempt(&[])?, "--to-time");
-    assert_refused(attempt(&["--undo"])?, "no rewind to undo");
+    assert_refused(attempt(&["--undo"])?, "no rewind, import or upgrade to undo");
     assert_refused(attempt(&["--to-time=2020-01-01 00:00Z"])?, "its restorable times are");
     // What a killed rewind leaves is replaced.
     cluster.sixfold(&["volume", "create", "main.rewinding.restoring"])?;
@@ -92,7 +92,8 @@ fn a_volume_is_rewound_twice_and_back_under_its_instances_and_endpoints() -> Res
     // An instance that was down meanwhile starts on the right volume, even if its own is gone.
     cluster.kill("replica-1", "KILL")?;
     cluster.kill("writer", "KILL")?;
-    cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
+    let said = cluster.sixfold(&["volume", "rewind", "main", "--undo"])?;
+    assert!(said.starts_with("volume main has its earlier content back;"), "{said}");
     cluster.sixfold(&["volume", "delete", "main.undone-4"])?;
     cluster.start("writer")?;
     cluster.start("replica-1")?;

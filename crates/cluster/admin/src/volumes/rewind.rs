@@ -126,7 +126,7 @@ pub fn describe_undo(control: &Client, volume: &VolumeInfo, previous: &VolumeInf
     let name = &volume.name;
     match engine(volume).zip(engine(previous)) {
         Some((now, before)) if now != before => format!("volume {name} is back on {now}"),
-        _ => format!("undid the rewind of volume {name}"),
+        _ => format!("volume {name} has its earlier content back"),
     }
 }
 
@@ -152,8 +152,10 @@ fn set_aside<'a>(
             format!("; --undo can name {}", names.join(", "))
         };
         match kept {
-            "" => format!("volume {name} has no rewind to undo{choices}"),
-            kept => format!("no rewind of volume {name} has set aside {kept}{choices}"),
+            "" => format!("volume {name} has no rewind, import or upgrade to undo{choices}"),
+            kept => format!(
+                "no rewind, import or upgrade of volume {name} has set aside {kept}{choices}"
+            ),
         }
     })
 }

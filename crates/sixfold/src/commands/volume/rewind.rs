@@ -32,7 +32,7 @@ pub(crate) struct RewindArgs {
     pub name: String,
     #[command(flatten)]
     pub target: TargetArgs,
-    /// Undo the last rewind, or go back to this volume that a rewind has set aside.
+    /// Undo the last rewind, upgrade or import with --replace, or go back to this volume that was set aside.
     #[arg(long, value_name = "VOLUME", num_args = 0..=1, default_missing_value = "", conflicts_with = "MethodArgs")]
     pub undo: Option<String>,
     /// Find the target and run the checks, and change nothing.
