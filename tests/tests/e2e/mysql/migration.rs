@@ -83,7 +83,8 @@ fn import(cluster: &Cluster, stock: &Stock) -> Result<()> {
             (value(&mut source, dumps)? == "1").then_some(()).context("nothing follows")
         })?;
         ledger.finish()?;
-        cluster.sixfold(&step("--cutover"))?;
+        let said = cluster.sixfold(&step("--cutover"))?;
+        ensure!(said.contains("let root in without a password.\nready: mysql://root@"), "{said}");
         wait_for_exit(&mut follower, PATIENCE)
     };
     let status = finish().inspect_err(|_| drop(follower.kill()))?;

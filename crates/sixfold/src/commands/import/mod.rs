@@ -164,6 +164,14 @@ fn serve(args: &ImportArgs, context: &Context, imported: &Imported) -> anyhow::R
             );
         }
     }
+    // These imports copy the accounts as they are, and their URL is not looked up in the new volume.
+    if url.is_some() && matches!(proof, Proof::Compared(_) | Proof::Skipped) {
+        text += &format!(
+            "The volume has the source's accounts, so log in with one of those. The URL below works only if they let {} in \
+             without a password.\n",
+            engine.profile().superuser
+        );
+    }
     text += &match (&url, &layout) {
         (Some(url), _) => format!("ready: {url}"),
         (None, Some(layout)) if previous.is_none() => format!(
