@@ -298,6 +298,11 @@ mod full {
                 ] {
                     kill_at(site, host, "", line)?;
                 }
+                // On a busy machine the last kill can come too late, and another run would begin a new rotation.
+                let record = fs::read(site.path("host3", "etc/sixfold-tls/rotation.json"))?;
+                if serde_json::from_slice::<Value>(&record)?["step"] == "done" {
+                    return Ok(());
+                }
                 site.run("host1", ROTATE).map(drop)
             })?;
             ensure!(errors == 0, "clients saw {errors} errors");
