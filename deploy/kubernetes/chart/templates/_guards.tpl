@@ -5,7 +5,7 @@
 
 {{/* The releases whose stored formats this one opens, from the first that records its own. The last is this one. */}}
 {{- define "sixfold.releases" -}}
-0.4
+0.4|0.5
 {{- end }}
 
 {{/* For each of the operator's guards, the holdings that these values go with. */}}
