@@ -146,7 +146,15 @@ fn an_import_survives_kills_restarts_and_unlogged_copies_of_its_source() -> Resu
     follower.wait_for("lost the source")?;
     follower.wait_for("caught up")?;
     ledger.wait_for_progress(50, PATIENCE)?;
-    drop(follower);
+    // Otherwise the volume could still end with the restart's shutdown checkpoint.
+    let mut client = connect_to(source.port())?;
+    let written: String = value(&mut client, "select pg_current_wal_lsn()::text")?;
+    let is_stored = format!("select restart_lsn >= '{written}' from pg_replication_slots");
+    tests::cluster::systemd::eventually(|| {
+        anyhow::ensure!(value::<bool>(&mut client, &is_stored)?, "the import is behind");
+        Ok(())
+    })?;
+    drop((follower, client));
 
     // The source stops while nothing follows it, so its last commits are not in the volume.
     ledger.wait_for_progress(50, PATIENCE)?;

@@ -143,7 +143,7 @@ fn ddl_a_changed_large_object_and_a_missed_update_each_block_the_cutover_by_name
     a_large_object_changes_after_its_comparison(&cluster, &source)?;
     let port = tests::cluster::free_port_pair()?;
     let output = import(&cluster, &source, &["--cutover", "--port", &port.to_string()])?;
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}\n{:?}", said(&output), follower.finish());
     follower.finish()?;
     let facts = "select concat_ws(' ', (table log), convert_from(lo_get(77), 'UTF8'), (select count(*) from t),
         current_setting('default_transaction_read_only'), (select rolcanlogin from pg_roles where rolname = 'app'))";
