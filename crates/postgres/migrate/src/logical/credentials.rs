@@ -2,6 +2,7 @@
 //! password in a connection string, which `ps` or the volume would show (rule M31).
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -41,7 +42,7 @@ impl Credentials {
         let access = source.context.user.map_or(Access::PRIVATE, owned);
         let write = |name: &str, content: Option<Vec<u8>>| {
             let path = dir.join(format!("source.{name}"));
-            content.map(|content| durable::replace_as(&path, content, access)).transpose()?;
+            content.map(|content| replace(&path, &content, access)).transpose()?;
             path.into_os_string().into_string().ok().context("--work-dir is not valid UTF-8")
         };
         let mut options = vec![("host", login.host.clone()), ("port", login.port.clone())];
@@ -75,5 +76,32 @@ impl Credentials {
     pub fn connection_string(&self, database: &str) -> String {
         let options = self.options.iter().map(|(name, value)| (*name, value.as_str()));
         connection_string(options.chain([("dbname", database)]))
+    }
+}
+
+/// A cutover writes these files while the command that follows the source does, so each write has its own draft.
+fn replace(path: &Path, content: &[u8], access: Access) -> Result<(), durable::Error> {
+    let draft = format!("source.draft-{:x}", registry::token());
+    durable::replace_via(path, draft.as_ref(), |file| {
+        access.apply(file).and_then(|()| file.write_all(content))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_commands_may_write_a_file_at_once() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("source.passfile");
+        let write = || (0..100).try_for_each(|_| replace(&path, b"password", Access::PRIVATE));
+        std::thread::scope(|scope| {
+            let other = scope.spawn(write);
+            write().and(other.join().expect("no panic"))
+        })?;
+        assert_eq!(fs::read(&path)?, b"password");
+        assert_eq!(fs::read_dir(&dir)?.count(), 1);
+        Ok(())
     }
 }
