@@ -31,6 +31,7 @@ def every_monitored_metric_is_served(region: Region) -> None:
     text = "".join((MONITORING / name).read_text() for name in ["alerts.yml", "dashboard.json"])
     missing = {name for name in re.findall(r"sixfold_\w+", text) if not name.startswith(ELSEWHERE)}
     region.sixfold("volume", "limit", "main", "10GB")
+    region.sixfold("cluster", "modify", "main", "--pooler", "on")
 
     def are_served() -> bool:
         missing.difference_update(served(Path(region.directory)))
