@@ -28,7 +28,8 @@ const SPELLINGS: &[&str] = &[
 
 /// Complaints about one file.
 pub(super) fn check(name: &str, text: &str) -> Vec<String> {
-    let is_product = name.starts_with("crates/") && name.contains("/src/") && !is_test(name);
+    let is_product =
+        name.starts_with("crates/") && name.contains("/src/") && !name.ends_with("/tests.rs");
     if !is_product || HOMES.iter().any(|home| name.starts_with(home)) {
         return Vec::new();
     }
@@ -41,10 +42,6 @@ pub(super) fn check(name: &str, text: &str) -> Vec<String> {
         ))
     })
     .collect()
-}
-
-fn is_test(file: &str) -> bool {
-    file.ends_with("/tests.rs") || file.contains("/tests/")
 }
 
 #[cfg(test)]

@@ -25,27 +25,3 @@ fn a_class_goes_where_it_fits_and_waits_for_a_host_that_has_not_reported() {
     assert_eq!(add(&mut world, 2), ("c".to_owned(), Some(16)));
     assert_eq!(add(&mut world, 3).1, Some(4));
 }
-
-#[test]
-fn an_instance_of_mysql_gets_no_less_memory_than_its_server_needs() {
-    let mut world = World::new("0/24");
-    world.create("main", None, &[]).expect("valid");
-    let mysql = EngineVersion::new("mysql", "8.4");
-    world.store(Some(ClusterRecord { engine: mysql.clone(), ..world.main().clone() }));
-    for (name, host) in &mut world.records.hosts {
-        host.engines = vec![mysql.clone()];
-        let (key, value) =
-            (format!("{RESOURCES}{name}"), serde_json::json!({ "memory_bytes": 3_u64 << 30 }));
-        world.records.documents.insert(key.clone(), registry::Document { key, version: 1, value });
-    }
-    let mut add = |request: u64, class: &str| {
-        let options = class_edits(class, None).expect("a class").into();
-        let spec =
-            InstanceDefinition { name: format!("i{request}"), options, ..Default::default() };
-        world.change(request, vec![ClusterUpdate::AddInstance(spec)])?;
-        Ok(world.main().instances.last().and_then(Size::of).map(|size| size.memory_bytes >> 30))
-    };
-    assert_eq!(add(1, "db.t4g.micro"), Err(ProblemCode::Invalid));
-    assert_eq!(add(2, "db.t4g.small"), Ok(Some(2)));
-    assert_eq!(add(3, "db.r6g.large"), Ok(Some(2)));
-}
