@@ -9,6 +9,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from collections import Counter
 from pathlib import Path
 
@@ -35,9 +36,12 @@ USE_TZ = False
 def run(tests: Path, servers: Servers, port: int, labels: list[str]) -> tuple[int, str, set[str]]:
     """How many tests have run, the line that counts their outcomes, and those that have failed."""
     (servers.scratch / f"on_{port}.py").write_text(SETTINGS.format(port=port))
-    command = [sys.executable, tests / "runtests.py", f"--settings=on_{port}", "--noinput", "--keepdb", "--parallel=1"]
+    script = tests.resolve() / "runtests.py"
+    command = [sys.executable, script, f"--settings=on_{port}", "--noinput", "--keepdb", "--parallel=1", *labels]
     environment = {**os.environ, "PYTHONPATH": str(servers.scratch)}
-    said = subprocess.run([*command, *labels], env=environment, capture_output=True, text=True, check=False).stderr
+    # One test leaves a folder `cache` in the working directory, and a later run would take that label for its path.
+    with tempfile.TemporaryDirectory(dir=servers.scratch) as empty:
+        said = subprocess.run(command, cwd=empty, env=environment, capture_output=True, text=True, check=False).stderr
     summary = re.search(r"^Ran (\d+) tests? in .*\n\n(.*)", said, re.MULTILINE)
     if not summary:
         sys.exit(f"the tests did not run on port {port}:\n{said[-4000:]}")
