@@ -1,6 +1,7 @@
 //! Keeps this host's copy of the policy and the control store's the same, and the host's files following it (`hosts-converge`).
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
@@ -29,6 +30,9 @@ const FILES_READ_WITHIN: Duration = Duration::from_secs(1);
 static FOLLOWER: LazyLock<Mutex<(Follower, own_rules::Checked)>> = LazyLock::new(Mutex::default);
 /// The last round's outcome, which is read without waiting for the next.
 static OUTCOME: LazyLock<Mutex<Outcome>> = LazyLock::new(Mutex::default);
+/// The TLS files that the other processes have had the time to read. Reloading this process's own credentials instead
+/// would keep the change out of its audit log.
+static WAITED_FOR: Mutex<Option<Arc<tls::Credentials>>> = Mutex::new(None);
 
 #[derive(Clone, Default)]
 struct Outcome {
@@ -43,7 +47,10 @@ pub(super) fn routes() -> Router<Arc<Context>> {
     let synchronize = |State(context)| {
         respond(context, |context| {
             follow(context)?;
-            wait_for_revocations();
+            if let Some(own) = tls::installed() {
+                let wait = || std::thread::sleep(FILES_READ_WITHIN);
+                wait_for_revocations(own.directory(), &mut env::lock(&WAITED_FOR), wait)?;
+            }
             status(context)
         })
     };
@@ -74,11 +81,25 @@ pub(super) fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The caller takes this host's answer to mean that its processes refuse what has been revoked.
-fn wait_for_revocations() {
-    let list = tls::installed().and_then(|own| own.directory().join("revoked").metadata().ok());
-    let age = list.and_then(|list| list.modified().ok()?.elapsed().ok());
-    std::thread::sleep(FILES_READ_WITHIN.saturating_sub(age.unwrap_or(Duration::MAX)));
+/// The caller takes this host's answer to mean that its processes refuse what has been revoked. They have the same list
+/// as this one, so after each change of its own files it gives them the time to read theirs.
+fn wait_for_revocations(
+    own_files: &Path,
+    waited_for: &mut Option<Arc<tls::Credentials>>,
+    wait: impl Fn(),
+) -> anyhow::Result<()> {
+    waited_for.take_if(|files| files.reload().unwrap_or(true));
+    if waited_for.is_none() {
+        // The first failure may be a renewal in progress.
+        let files = tls::Credentials::load(own_files).or_else(|_| {
+            wait();
+            tls::Credentials::load(own_files)
+        });
+        let files = files.context("this host cannot load its list of revoked certificates")?;
+        wait();
+        *waited_for = Some(files);
+    }
+    Ok(())
 }
 
 fn outcome() -> MutexGuard<'static, Outcome> {
@@ -158,4 +179,41 @@ fn status(context: &Context) -> anyhow::Result<PolicyStatus> {
         (HostRules::Own, None) => {}
     }
     Ok(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::fs::File;
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn each_revocation_is_waited_for_whatever_the_clock_says() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let authority = tls::Authority::create(dir.path(), None)?;
+        let own = authority.issue(&tls::Request::new("admin/host1".parse()?))?.dir;
+        let list = own.join("revoked");
+        let (waits, mut waited_for) = (Cell::new(0), None);
+        let mut answer = || {
+            wait_for_revocations(&own, &mut waited_for, || waits.update(|count| count + 1))
+                .map(|()| waits.take())
+        };
+        assert_eq!(answer()?, 1, "the list may have changed just before this process started");
+        assert_eq!(answer()?, 0);
+
+        let in_an_hour = SystemTime::now() + Duration::from_hours(1);
+        for (serial, written) in
+            [("0a1b2c3d4e5f6071", in_an_hour), ("1a1b2c3d4e5f6071", SystemTime::UNIX_EPOCH)]
+        {
+            authority.add_revoked([serial].into_iter())?;
+            File::open(&list)?.set_modified(written)?;
+            assert_eq!((answer()?, answer()?), (1, 0));
+        }
+
+        std::fs::write(&list, "not a serial number")?;
+        assert!(answer().is_err(), "a list that cannot be loaded is not in force");
+        Ok(())
+    }
 }
