@@ -162,7 +162,9 @@ fn classes_are_reserved_and_enforced_and_clusters_cannot_read_each_other() -> Re
     let two = installation.sixfold("cluster modify-instance two two-1 --class=db.sixfold")?;
     let resized = &two["instances"][0];
     ensure!(resized["class"] == "db.sixfold" && resized["pending_reboot"] == true, "{two:#}");
-    installation.sixfold("cluster reboot two two-1")?;
+    ensure!(resized["running_class"] == "db.t4g.micro", "{two:#}");
+    let two = installation.sixfold("cluster reboot two two-1")?;
+    ensure!(two["instances"][0]["running_class"].is_null(), "{two:#}");
     assert_eq!(value::<String>(&mut installation.connect("two")?, SETTINGS)?, "128MB 60");
     ["one", "two"].iter().try_for_each(|name| {
         installation.sixfold(&format!("cluster delete {name} --yes")).map(drop)

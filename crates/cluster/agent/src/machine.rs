@@ -125,6 +125,10 @@ impl Instance {
         self.own_record().options.size
     }
 
+    pub(crate) fn class(&self) -> String {
+        registry::sizes::class_of(&self.own_record()).to_owned()
+    }
+
     /// Its cluster's id, unless an earlier release has stored it without.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {

@@ -155,6 +155,7 @@ impl<'a> Supervisor<'a> {
             None => ParametersReport::new(loaded, None),
         };
         report.declaration.clone_from(&self.declaration.outcome);
+        report.running_class = Some(started.instance.class()).filter(|it| *it != instance.class());
         Some(report)
     }
 

@@ -173,6 +173,10 @@ pub struct ParametersReport {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub declaration: Option<crate::declarations::Outcome>,
+    /// The class that the instance was started with, while that differs from its record's. Agents up to 0.4.0 report none.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub running_class: Option<String>,
 }
 
 impl ParametersReport {
@@ -182,7 +186,7 @@ impl ParametersReport {
     /// About these parameters.
     #[must_use]
     pub fn new(parameters: &Parameters, problem: Option<String>) -> ParametersReport {
-        ParametersReport { digest: digest(parameters), problem, failure: None, declaration: None }
+        ParametersReport { digest: digest(parameters), problem, ..ParametersReport::default() }
     }
 
     /// Whether it is about these parameters.

@@ -51,6 +51,7 @@ pub fn to_json(ObservedCluster { cluster, state, problem, instances }: &Observed
             "tier": record.tier,
             "parameters": record.parameters,
             "class": class_of(record),
+            "running_class": record.options.running_class,
             "size": Size::of(record),
             "lag_ms": status.lag_ms,
             "pending_reboot": status.pending_reboot,

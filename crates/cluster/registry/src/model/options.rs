@@ -160,6 +160,8 @@ options! {
         parameters_failure: Option<ParametersFailure> = json("sixfold.parameters_failure"),
         /// Only in a status: how far it follows its cluster's declaration.
         declaration_outcome: Option<Outcome> = json("sixfold.declaration_outcome"),
+        /// Only in a status: the earlier class, which it runs with until its next reboot.
+        running_class: Option<String> = plain("sixfold.running_class"),
     }
 }
 

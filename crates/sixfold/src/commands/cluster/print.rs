@@ -95,7 +95,11 @@ pub(super) fn cluster(
     let mut rows = vec![row(["instance", "role", "state", "host", "az", "address", "class", ""])];
     for (record, it) in cluster.instances.iter().zip(&status.instances) {
         let (host, address) = (&record.listener.host, shown_instance(cluster, record));
-        let note = if it.pending_reboot { "needs a reboot" } else { "" };
+        let note = match &record.options.running_class {
+            Some(class) => &format!("needs a reboot, still runs as {class}"),
+            None if it.pending_reboot => "needs a reboot",
+            None => "",
+        };
         rows.push(row([
             &it.name,
             role(it),

@@ -208,6 +208,9 @@ pub(crate) fn status(fleet: &Fleet<'_>, known: &ClusterRecord) -> ObservedCluste
         instance.options.awaits_agent = awaiting.contains(&instance.id);
         let outcome = fleet.parameters(instance).and_then(|report| report.declaration.clone());
         instance.options.declaration_outcome = outcome;
+        let is_pending = fleet.report(instance).is_some_and(|report| report.pending_reboot);
+        let report = fleet.parameters(instance).filter(|_| is_pending);
+        instance.options.running_class = report.and_then(|report| report.running_class.clone());
     }
     let declared = known.options.declaration.clone().map(Declaration::without_verifiers);
     cluster.options.declaration = declared;
