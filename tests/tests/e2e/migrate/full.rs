@@ -175,7 +175,14 @@ fn an_import_survives_kills_restarts_and_unlogged_copies_of_its_source() -> Resu
     let serve = format!("--port={port}");
     let mut cutover = with(&["--cutover", "--source-stopped"]);
     cutover.push(&serve);
-    cluster.sixfold(&cutover)?;
+    let output = cluster.try_sixfold(&cutover)?;
+    let said = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success(), "{said}");
+    let mut show = Command::new(pg_bin().join("pg_controldata"));
+    let shown = String::from_utf8(show.arg(source.data()).env("LC_ALL", "C").output()?.stdout)?;
+    let location = shown.lines().find_map(|line| line.strip_prefix("Latest checkpoint location:"));
+    let location = location.context("pg_controldata shows no checkpoint")?.trim();
+    ensure!(said.contains(&format!("should show {location} as")), "{location}: {said}");
     follower.finish()?;
 
     let mut client = connect_to(port)?;

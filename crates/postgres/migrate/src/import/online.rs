@@ -386,6 +386,13 @@ impl<'a> Online<'a> {
             "the import ends at {}, not with a shutdown of the source, so commits may be missing; start the source and resume the import",
             last.end
         );
+        // A source that is down cannot be asked whether it has run since, but its user can check.
+        self.context.say(&format!(
+            "the import ends with the source's shutdown at {}; on the source, pg_controldata should show {} as the latest \
+             checkpoint location and `shut down` as the cluster state; otherwise the source has run since, and commits may be missing",
+            backup::Time(state.checkpoint.time.saturating_mul(1_000_000)),
+            last.start
+        ));
         let version = follower.router.catalog.dialect().version;
         let imported = self.destination.publish(
             self.context,
