@@ -94,22 +94,34 @@ fn entries(control: &Client) -> anyhow::Result<Vec<Entry>> {
     Ok(holders.into_iter().map(of_holder).chain(keys.into_iter().map(of_key)).collect())
 }
 
-/// Names the identities of other roles, and the keys, that the same person seems to have.
 fn warn_of_other_access(control: &Client, changed: &Entry) {
-    let person = |entry: &Entry| entry.name.rsplit('/').next().map(str::to_ascii_lowercase);
-    // The caller may just have revoked its own identity.
-    for other in entries(control).unwrap_or_default() {
-        if other.id != changed.id && person(&other) == person(changed) {
-            let (what, command) = match other.kind {
-                "access_key" => ("the access key ", "access-key delete"),
-                _ => ("", "access revoke"),
-            };
-            let Entry { name, may, id, .. } = other;
-            say(&format!(
-                "warning: {what}{name} keeps its access ({may}); end that with `sixfold {command} {id}`"
-            ));
-        }
+    for warning in other_access(entries(control), changed) {
+        say(&format!("warning: {warning}"));
     }
+}
+
+/// Names the identities of other roles, and the keys, that the same person seems to have.
+fn other_access(all: anyhow::Result<Vec<Entry>>, changed: &Entry) -> Vec<String> {
+    let all = match all {
+        Ok(all) => all,
+        // The caller may just have revoked its own identity.
+        Err(error) => {
+            return vec![format!(
+                "cannot tell whether {} has other access ({error:#}); see `sixfold access list`",
+                changed.name
+            )];
+        }
+    };
+    let person = |entry: &Entry| entry.name.rsplit('/').next().map(str::to_ascii_lowercase);
+    let describe = |Entry { kind, name, may, id, .. }: &Entry| {
+        let (what, command) = match *kind {
+            "access_key" => ("the access key ", "access-key delete"),
+            _ => ("", "access revoke"),
+        };
+        format!("{what}{name} keeps its access ({may}); end that with `sixfold {command} {id}`")
+    };
+    let is_other = |other: &&Entry| other.id != changed.id && person(other) == person(changed);
+    all.iter().filter(is_other).map(describe).collect()
 }
 
 /// Runs a subcommand.
@@ -142,4 +154,33 @@ fn grant(args: &GrantArgs) -> anyhow::Result<()> {
             "{name} may {scope} until {end}.\nGive that person {dir}, to use with SIXFOLD_TLS=DIR or --tls DIR."
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(kind: &'static str, name: &str, id: &str) -> Entry {
+        let [name, id, may, by] = [name, id, "read", "root"].map(str::to_owned);
+        Entry { kind, name, id, may, scope: None, by, expires: None }
+    }
+
+    #[test]
+    fn other_access_is_named_or_said_to_be_unknown() {
+        let changed = || entry("identity", "user/ann", "a1");
+        let all =
+            vec![changed(), entry("access_key", "Ann", "K1"), entry("identity", "user/bo", "b1")];
+        assert_eq!(
+            other_access(Ok(all), &changed()),
+            [
+                "the access key Ann keeps its access (read); end that with `sixfold access-key delete K1`"
+            ]
+        );
+        assert_eq!(
+            other_access(Err(anyhow::anyhow!("no answer")), &changed()),
+            [
+                "cannot tell whether user/ann has other access (no answer); see `sixfold access list`"
+            ]
+        );
+    }
 }
