@@ -1,6 +1,7 @@
 //! What a backup says about the installation that wrote it.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use backup::bucket::Store;
@@ -49,13 +50,14 @@ impl Plan {
                 Vec::from_iter(contents.keys().map(String::as_str)).join(", ")
             );
         }
+        // Unknown if any index cannot be read.
+        let with_data = LazyCell::new(|| {
+            let (indexes, failures) = catalog::indexes(&bucket).ok()?;
+            failures.is_empty().then(|| BTreeSet::from_iter(indexes.iter().map(|it| it.volume)))
+        });
         let item = |(name, volume): (String, ListedVolume)| {
             let read = volume.has_cluster.then(|| blueprints::blueprint(&bucket, volume.id));
-            let lacks_data = || {
-                catalog::indexes(&bucket).is_ok_and(|(indexes, failures)| {
-                    failures.is_empty() && indexes.iter().all(|index| index.volume != volume.id)
-                })
-            };
+            let lacks_data = || with_data.as_ref().is_some_and(|all| !all.contains(&volume.id));
             let is_empty = matches!(read, Some(Ok(None))) && lacks_data();
             let blueprint = match read {
                 None => Ok(None),
