@@ -129,7 +129,23 @@ fn replace_server(installation: &Installation) -> Result<()> {
     (1..=3).try_for_each(|host| installation.hosts.on(host, replace).map(drop))?;
     let found = installation.hosts.on(1, "sixfold doctor || true")?;
     ensure!(found.matches("still runs in shop-").count() == 2, "{found}");
+    let hosts = expected.as_object().context("no instance")?.keys();
+    let note = format!("still runs on {}", Vec::from_iter(hosts.cloned()).join(", "));
+    eventually(|| {
+        let status = installation.hosts.on(1, "sixfold status")?;
+        ensure!(status.contains(&note), "{status}");
+        Ok(())
+    })?;
+    installation
+        .hosts
+        .on(1, "sixfold access grant ann --level read --clusters shop --out /root")?;
+    let status =
+        eventually(|| installation.hosts.on(1, "SIXFOLD_TLS=/root/user-ann sixfold status shop"))?;
+    ensure!(!status.contains("still runs on"), "a limited identity learns of the hosts: {status}");
+    installation.hosts.on(1, "sixfold access revoke ann")?;
     let restarted = &installation.json(2, "upgrade")?["restarted"];
     ensure!(*restarted == expected, "{restarted:#}");
+    let status = installation.hosts.on(1, "sixfold status")?;
+    ensure!(!status.contains("still runs on"), "{status}");
     instances(installation).map(drop)
 }

@@ -95,6 +95,14 @@ impl Record {
         Ok(records.among(&control.observe_clusters()?))
     }
 
+    /// All, or none if the caller may not read them, or the control plane is from before they were recorded.
+    pub fn visible(control: &Client) -> Result<Vec<Record>> {
+        Record::all(control).or_else(|error| match error.code() {
+            Some(ProblemCode::Invalid | ProblemCode::NotFound) => Ok(Vec::new()),
+            _ => Err(error),
+        })
+    }
+
     /// Those of one cluster or volume.
     pub fn of(control: &Client, name: &str) -> Result<Vec<Record>> {
         let mut all = Record::all(control)?;

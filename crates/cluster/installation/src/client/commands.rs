@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use system::signals;
 
 use super::policy::{PolicyStatus, STATUS};
-use super::remote::{RemoteHost, Unanswered, at_once, put_reachable_first};
+use super::remote::{READ_WITHIN, RemoteHost, Unanswered, as_answered, put_reachable_first};
 
 /// `POST` takes a [`RemoteCommand`], and returns its id.
 pub(crate) const START: &str = "/host/commands";
@@ -67,8 +67,8 @@ fn hosts(control: &str) -> impl Iterator<Item = RemoteHost> {
 /// Whether the control plane is on hosts that run an administrator's commands.
 #[must_use]
 pub fn runs_commands(control: &str) -> bool {
-    at_once(&Vec::from_iter(hosts(control)), |host| host.get::<PolicyStatus>(STATUS).is_ok())
-        .contains(&true)
+    let ask = |host: RemoteHost| host.get::<PolicyStatus>(STATUS).is_ok();
+    as_answered(hosts(control), READ_WITHIN, ask).any(|has_answered| has_answered)
 }
 
 /// Runs a command on one of the control plane's hosts, prints its output, and returns its exit status. The inner error says

@@ -5,10 +5,10 @@ use std::io::ErrorKind::{
 };
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use registry::{Client, HostSpec, Problem};
+use registry::{Client, Health, HostSpec, HostStatus, Problem};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tls::{Credentials, Expect, Role};
@@ -24,7 +24,7 @@ pub const REFUSED_IDENTITY: &str = "your certificate was probably revoked, has e
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// How long an address is tried alone before the next one is tried too.
 const HEAD_START: Duration = Duration::from_millis(100);
-const READ_WITHIN: Duration = Duration::from_secs(15);
+pub(super) const READ_WITHIN: Duration = Duration::from_secs(15);
 /// A change may have to wait for a service to stop.
 const CHANGE_WITHIN: Duration = Duration::from_secs(120);
 
@@ -70,7 +70,7 @@ impl RemoteHost {
         RemoteHost::new(host.name.as_str(), host.zone.as_str(), host.address)
     }
 
-    fn registered(host: &HostSpec) -> Option<RemoteHost> {
+    pub fn registered(host: &HostSpec) -> Option<RemoteHost> {
         let address = host.addresses.first()?.iter().next()?;
         Some(RemoteHost::new(&host.name, &host.zones.join(","), address))
     }
@@ -182,6 +182,17 @@ pub(crate) fn reports(hosts: &[RemoteHost]) -> Vec<anyhow::Result<HostReport>> {
     at_once(hosts, RemoteHost::report)
 }
 
+/// Whether the nodes are named after the hosts, as `sixfold init` and `sixfold join` do it. Other deployments have no
+/// host services.
+pub(crate) fn has_installed_names(health: &Health, agents: &[HostStatus]) -> bool {
+    agents.iter().any(|agent| health.node(&format!("{}-1", agent.host.name)).is_some())
+}
+
+/// Whether this process may ask for everything. One with limited access is refused by the hosts.
+pub(crate) fn is_administrator() -> bool {
+    tls::installed().is_none_or(|credentials| credentials.identity().role().is_unrestricted())
+}
+
 /// Moves the first host that accepts a connection to the front, so that a request need not wait for a dead one.
 pub(crate) fn put_reachable_first(hosts: &mut [RemoteHost]) {
     let addresses = hosts.iter().map(|host| SocketAddr::new(host.address, HOST_PORT));
@@ -220,11 +231,40 @@ pub(crate) fn at_once<T: Sync, A: Send>(all: &[T], ask: impl Fn(&T) -> A + Sync)
     })
 }
 
+/// Asks about each in a thread of its own, and yields the answers as they arrive, for at most `within`. Unlike
+/// [`at_once`], it lets the caller go on without a host that is silent.
+pub(crate) fn as_answered<T: Send + 'static, A: Send + 'static>(
+    all: impl IntoIterator<Item = T>,
+    within: Duration,
+    ask: fn(T) -> A,
+) -> impl Iterator<Item = A> {
+    let ((sender, answers), begun) = (mpsc::sync_channel(0), Instant::now());
+    for one in all {
+        let sender = sender.clone();
+        std::thread::spawn(move || sender.send(ask(one)).ok());
+    }
+    std::iter::from_fn(move || answers.recv_timeout(within.saturating_sub(begun.elapsed())).ok())
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn an_answer_does_not_wait_for_a_silent_host() {
+        let ask = |host: mpsc::Receiver<&'static str>| host.recv().unwrap_or("gone");
+        let [(first, silent), (second, answering)] = [(); 2].map(|()| mpsc::sync_channel(1));
+        second.send("second").expect("there is room");
+        let mut answers = as_answered([silent, answering], Duration::from_hours(1), ask);
+        assert_eq!(answers.next(), Some("second"));
+        first.send("first").expect("there is room");
+        assert_eq!(Vec::from_iter(answers), ["first"]);
+
+        let (_never, silent) = mpsc::sync_channel(1);
+        assert_eq!(as_answered([silent], Duration::ZERO, ask).next(), None);
+    }
 
     #[test]
     fn an_address_that_does_not_answer_is_passed_over() -> anyhow::Result<()> {

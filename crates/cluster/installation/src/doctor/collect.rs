@@ -19,7 +19,9 @@ use crate::client::certificates;
 use crate::client::checkup::{Checkup, now_ms};
 use crate::client::jobs::{self, StoppedJob};
 use crate::client::policy::{self, PolicyStatus};
-use crate::client::remote::{RemoteHost, Unanswered, at_once};
+use crate::client::remote::{
+    RemoteHost, Unanswered, at_once, has_installed_names, is_administrator,
+};
 use crate::host::files::INTERNAL_PORTS;
 use crate::host::plan::Plan;
 
@@ -56,7 +58,9 @@ pub fn examine_deployment(control: &str, join_file: Option<&Path>) -> Vec<Findin
     if control.starts_with("sixfold-control-") && control.contains(".svc") {
         facts.setup = Setup::Kubernetes;
     }
-    if join_file.is_some() || facts.control.as_ref().is_ok_and(has_installed_names) {
+    let is_installed =
+        |control: &Control| has_installed_names(&control.survey.health, &control.agents);
+    if join_file.is_some() || facts.control.as_ref().is_ok_and(is_installed) {
         add_installation(&mut facts, &client, join_file.and_then(|file| Plan::read(file).ok()));
     } else if let Some(credentials) = tls::installed() {
         facts.local.add_identity(&credentials);
@@ -130,11 +134,10 @@ fn failed_download(survey: &Survey, mut volume: registry::VolumeInfo) -> Option<
     Some(Download::Unknown(format!("node {}: {why}", node.name)))
 }
 
-/// An older control plane may have no records of operations.
-fn interrupted_imports(client: &Client) -> Vec<String> {
-    let mut all = Record::all(client).unwrap_or_default();
+fn interrupted_imports(client: &Client) -> Result<Vec<String>, registry::Error> {
+    let mut all = Record::visible(client)?;
     all.retain(|record| record.is_import() && record.summary().state == State::Interrupted);
-    all.into_iter().map(|record| record.name).collect()
+    Ok(all.into_iter().map(|record| record.name).collect())
 }
 
 fn ask_control(client: &Client) -> Result<Control, registry::Error> {
@@ -150,7 +153,7 @@ fn ask_control(client: &Client) -> Result<Control, registry::Error> {
     };
     Ok(Control {
         failed_downloads: failed_downloads(&survey),
-        interrupted_imports: interrupted_imports(client),
+        interrupted_imports: interrupted_imports(client)?,
         survey,
         clusters: client.observe_clusters()?,
         agents: client.hosts()?,
@@ -218,16 +221,6 @@ fn reported_releases(
         .filter(|(host, _)| is_in_use(host))
         .map(|(host, found)| (host, found.releases))
         .collect()
-}
-
-fn is_administrator() -> bool {
-    tls::installed().is_none_or(|credentials| credentials.identity().role().is_unrestricted())
-}
-
-/// Whether the nodes are named after the hosts, as `sixfold init` and `sixfold join` do it.
-fn has_installed_names(control: &Control) -> bool {
-    let has_node = |host: &str| control.survey.health.node(&format!("{host}-1")).is_some();
-    control.agents.iter().any(|agent| has_node(&agent.host.name))
 }
 
 fn add_development(facts: &mut Facts, development: DevelopmentFacts) {

@@ -21,7 +21,11 @@ const SILENT_AFTER_MS: u64 = 5_000;
 /// Whether the host's agent sends heartbeats.
 pub(crate) fn is_up(control: &Client, host: &str) -> anyhow::Result<bool> {
     let found = control.hosts()?.into_iter().find(|status| status.host.name == host);
-    Ok(found.and_then(|status| status.seen_ms_ago).is_some_and(|ms| ms < SILENT_AFTER_MS))
+    Ok(found.as_ref().is_some_and(is_heard))
+}
+
+pub(super) fn is_heard(agent: &registry::HostStatus) -> bool {
+    agent.seen_ms_ago.is_some_and(|ms| ms < SILENT_AFTER_MS)
 }
 
 /// Whether an instance in this state may have processes.

@@ -39,4 +39,6 @@ pub use remove::{Removal, Removed, retire_host};
 pub use rotate_ca::{RotationOptions, rotate_cas};
 #[doc(hidden)]
 pub use rotate_client_ca::{ClientCaStep, rotate_client_ca};
+#[doc(hidden)]
+pub use upgrade::outdated_hosts;
 pub use upgrade::{Upgrade, upgrade};

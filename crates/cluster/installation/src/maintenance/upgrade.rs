@@ -7,20 +7,27 @@ use std::time::Duration;
 
 use admin::{Terminal, wait_for};
 use anyhow::{Context as _, bail, ensure};
-use registry::{Client, ClusterRecord, ClusterUpdate, DbState, InstanceRecord, ObservedCluster};
+use registry::{
+    Client, ClusterRecord, ClusterUpdate, DbState, Health, InstanceRecord, ObservedCluster,
+};
 use system::say;
 
+use super::drain::is_heard;
 use super::handover::{best_replica, instances, promote};
 use super::lock::Lock;
 use super::rolling::{check_nodes, restart_services};
 use crate::client::policy::{self, PolicyStatus};
-use crate::client::remote::{self, RemoteHost, at_once};
+use crate::client::remote::{
+    self, RemoteHost, as_answered, at_once, has_installed_names, is_administrator,
+};
 use crate::client::report::{HostReport, ROUTER, ServerReleases, ServiceReport, ServiceState};
 use crate::client::rule_differences::{self, HOW_TO_SHARE_RULES};
 use crate::client::secrets::RESTARTED;
 
 /// Installing the package restarts the host service, which then takes a moment to listen.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// `sixfold status` waits no longer for a host.
+const GLANCE_WITHIN: Duration = Duration::from_secs(2);
 const AVAILABLE_WITHIN: Duration = Duration::from_secs(300);
 /// Of one cluster. One is enough, unless a failover undoes it.
 const SWITCHOVERS_MAX: usize = 3;
@@ -71,6 +78,23 @@ pub fn upgrade(control: &Client, dry_run: bool) -> anyhow::Result<Upgrade> {
     }
     let rules_warning = if dry_run { None } else { rules_warning(&hosts) };
     Ok(Upgrade { version, host_count: hosts.len(), outdated, rules_warning })
+}
+
+/// The hosts on which [`upgrade`] would restart something because its code has been replaced, as far as they answer at
+/// once. There are none in a deployment that `sixfold init` has not set up, or for a process without an administrator's certificate.
+#[doc(hidden)]
+pub fn outdated_hosts(control: &Client, health: &Health) -> Result<Vec<String>, registry::Error> {
+    if !is_administrator() {
+        return Ok(Vec::new());
+    }
+    let agents = control.hosts()?;
+    if !has_installed_names(health, &agents) {
+        return Ok(Vec::new());
+    }
+    let up = agents.iter().filter(|agent| is_heard(agent));
+    let hosts = up.filter_map(|agent| RemoteHost::registered(&agent.host));
+    let reports = as_answered(hosts, GLANCE_WITHIN, |host| host.report()).flatten();
+    Ok(outdated(&Vec::from_iter(reports), &PendingRestarts::new()).into_keys().collect())
 }
 
 /// By host, the services that run with older settings than their files have.

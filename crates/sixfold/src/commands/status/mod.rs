@@ -11,7 +11,7 @@ use admin::status::{self, NOT_CREATED, Report};
 use anyhow::Context as _;
 use backup::Time;
 use local::Layout;
-use registry::{Client, DbState, ObservedCluster, ProblemCode};
+use registry::{Client, DbState, Health, ObservedCluster, ProblemCode};
 
 use self::answers::Facts;
 use self::args::StatusArgs;
@@ -54,10 +54,28 @@ fn is_unknown(control: &Client, report: &Report) -> bool {
         && control.observe_cluster(&report.volume.name).is_err_and(is_not_found)
 }
 
-/// A line for each unfinished operation.
-fn operations(control: &Client, name: &str) -> Vec<String> {
-    let all = Record::of(control, name).unwrap_or_default();
-    all.iter().map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
+/// A line for each unfinished operation of a cluster or volume.
+fn operations(all: &[Record], name: &str) -> Vec<String> {
+    let own = all.iter().filter(|record| record.name == name);
+    own.map(Record::summary).map(|it| format!("unfinished {}: {it}", it.noun)).collect()
+}
+
+/// Says so if an upgrade has yet to begin or to end.
+fn upgrade_note(control: &Client, health: &Health) -> Option<String> {
+    version_note(health.version.as_deref()).or_else(|| {
+        // A limited identity's command runs with an administrator's certificate.
+        if delegated::scope().is_some() {
+            return None;
+        }
+        let hosts = installation::maintenance::outdated_hosts(control, health).ok()?;
+        (!hosts.is_empty()).then(|| {
+            format!(
+                "a replaced program or library still runs on {}\n\
+                 `sixfold upgrade` restarts what is outdated, and finishes an interrupted upgrade",
+                hosts.join(", ")
+            )
+        })
+    })
 }
 
 /// Says so if the control plane runs another version than this command, as it does early in an upgrade.
@@ -72,17 +90,16 @@ fn version_note(running: Option<&str>) -> Option<String> {
 }
 
 /// A paragraph for each import that the caller may see, other than those into the `shown` volumes, which have a note.
-fn other_imports(control: &Client, shown: &[Report]) -> Vec<String> {
-    let mut all = Record::all(control).unwrap_or_default();
-    all.retain(|record| {
+fn other_imports(all: &[Record], shown: &[Report]) -> Vec<String> {
+    let is_other = |record: &&Record| {
         record.is_import()
             && shown.iter().all(|report| report.volume.name != record.name)
             && delegated::scope().is_none_or(|scope| scope.covers(&record.name))
-    });
+    };
     let describe = |import: &Record| {
         format!("unfinished import into volume {}\n  {}\n", import.name, import.summary())
     };
-    all.iter().map(describe).collect()
+    all.iter().filter(is_other).map(describe).collect()
 }
 
 /// Adds what needs further requests. Returns a note if the volume still depends on a backup.
@@ -133,27 +150,29 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
     let backup = answers.then(|| control.backup().ok()).flatten();
     let clusters = answers.then(|| control.observe_clusters().ok()).flatten().unwrap_or_default();
     let is_detailed = *detail || page.is_given();
-    let mut imports = Vec::new();
+    let mut closing = Vec::new();
+    let records = if answers { Record::visible(&control) } else { Ok(Vec::new()) };
+    let records = records.unwrap_or_else(|error| {
+        closing
+            .push(format!("cannot tell whether an operation or import is unfinished: {error}\n"));
+        Vec::new()
+    });
     if args.volume.given().is_none() && !is_detailed {
         let names = all_names(&control, &clusters, &args.volume);
         if names != [&*args.volume] {
             reports = look_at_each(&args.cluster, &names)?;
         }
-        if answers {
-            imports = other_imports(&control, &reports);
-        }
+        closing.extend(other_imports(&records, &reports));
     }
     let (backup_is_off, is_local) =
         (args.cluster.backup_is_off(), args.cluster.deployment()?.is_none());
     // It is about the installation, so only the first cluster has it.
-    let mut skew = health
-        .as_ref()
-        .filter(|_| !is_local)
-        .and_then(|health| version_note(health.version.as_deref()));
+    let mut skew =
+        health.as_ref().filter(|_| !is_local).and_then(|health| upgrade_note(&control, health));
     let mut parts = Vec::new();
     for mut report in reports {
         let name = report.volume.name.clone();
-        let unfinished = if answers { operations(&control, &name) } else { Vec::new() };
+        let unfinished = operations(&records, &name);
         if unfinished.is_empty() && is_unknown(&control, &report) {
             parts.push(format!(
                 "there is no cluster or volume {name}; see `sixfold cluster list`\n"
@@ -180,7 +199,7 @@ pub(crate) fn run(StatusArgs { of: args, detail, page }: &StatusArgs) -> anyhow:
             parts.push(print::details(&report, page));
         }
     }
-    parts.extend(imports);
+    parts.extend(closing);
     print_result(&parts.join("\n"))
 }
 
