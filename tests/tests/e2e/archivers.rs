@@ -1,5 +1,6 @@
 //! The archiver and its standbys, with MinIO behind a proxy. The nodes keep less log than is written during a fault.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -17,6 +18,8 @@ const NODES: [&str; 6] = ["a1", "a2", "b1", "b2", "c1", "c2"];
 /// About two megabytes of log that does not compress.
 const NOISE: &str = "insert into noise select (select string_agg(sha512((random() + n + m)::text::bytea), '') \
                      from generate_series(1, 25) m) from generate_series(1, 1250) n";
+/// Each round waits for its own [`NOISE`]. The nodes free their 6 MB of log by whole files, so two rounds may not fit.
+const ROUNDS: RangeInclusive<u32> = 1..=8;
 const CONTENT: &str = "select count(*) || ' ' || sum(hashtext(md5(bytes))) from noise";
 
 struct Archived {
@@ -79,7 +82,7 @@ impl Archived {
 
     /// Writes 16 MB, no faster than the archiver and two standbys hold it.
     fn write(&mut self) -> Result<()> {
-        for round in 0..8 {
+        for round in ROUNDS {
             self.client.batch_execute(NOISE)?;
             let least = f64::from(round) * 1.9e6;
             let holds = |node: &&str| self.gauge(node, "sixfold_backup_held_bytes") > least;
@@ -199,7 +202,7 @@ mod full {
             |archived: &Archived| archived.gauge(node.as_str(), "sixfold_backup_log_bytes_total");
         let before = logged(&archived);
         tests::cluster::signal(control, libc::SIGSTOP);
-        let written = (0..8).try_for_each(|round| {
+        let written = ROUNDS.into_iter().try_for_each(|round| {
             archived.client.batch_execute(NOISE)?;
             let least = before + f64::from(round) * 1.9e6;
             archived.wait_for("it is archived", || Ok((logged(&archived) >= least).then_some(())))
