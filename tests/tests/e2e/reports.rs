@@ -8,9 +8,10 @@ use anyhow::{Context as _, Result, ensure};
 use postgres::Client;
 use postgres::error::SqlState;
 use serde_json::Value;
-use tests::cluster::{PATIENCE, connect_to};
+use tests::cluster::{PATIENCE, connect_to, signal};
 use tests::following::{catch_up, instance, is_ready, port_of};
 use tests::hard::{run, value};
+use tests::waiting::wait_for_sessions;
 use tests::whole::lsn;
 use tests::{Cluster, Options};
 
@@ -268,6 +269,39 @@ fn a_hold_that_must_end_costs_only_the_queries_in_the_way_and_tells_them_why() -
     wait_for_writer(&cluster, "reports")?;
     run(&mut bystander, "insert into sales values (1)")?;
     ensure!(value::<i64>(&mut bystander, SALES)? == 10_000 * 10_000 + 1);
+    Ok(())
+}
+
+#[test]
+fn a_query_that_is_slow_to_act_on_its_cancellation_is_still_told_why() -> Result<()> {
+    let (cluster, mut writer) = up(&[], &[])?;
+    cluster.sixfold(&["cluster", "add-instance", "main", "reports"])?;
+    let mut bystander = session(&cluster, "reports", &mut writer)?;
+    let mut reader = report(&cluster, &mut writer)?;
+    let pid = u32::try_from(value::<i32>(&mut reader, "select pg_backend_pid()")?)?;
+    let is_signalled = || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"))?;
+        Some(u64::from_str_radix(pending.trim(), 16).ok()? & 1 << (libc::SIGUSR1 - 1) != 0)
+    };
+    let outlast_the_cause = || {
+        set(&cluster, "--set=sixfold.replica_hold_time=1s")?;
+        wait_for_hold(&cluster, "replay has cancelled the query", |hold| {
+            !hold["exceeded"].is_null() && is_signalled() == Some(true)
+        })?;
+        set(&cluster, "--set=sixfold.replica_hold_time=1h")?;
+        wait_for_hold(&cluster, "the hold is within its limits", |hold| {
+            hold.is_object() && hold["exceeded"].is_null()
+        })
+    };
+    let hint = cancelled(&mut reader, || {
+        wait_for_sessions(&mut bystander, 1, "select pg_sleep%", &["PgSleep"])?;
+        signal(pid, libc::SIGSTOP);
+        let outcome = outlast_the_cause();
+        signal(pid, libc::SIGCONT);
+        outcome.map(drop)
+    })?;
+    ensure!(hint.contains("sixfold.replica_hold_time (1 s)"), "{hint}");
     Ok(())
 }
 

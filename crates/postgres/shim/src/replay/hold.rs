@@ -7,7 +7,7 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU32, Ordering::SeqCst};
 
 use seam::worker::hold::{Cause, PERCENT, Replay, Setting, TIME};
 
@@ -23,6 +23,9 @@ const SNAPSHOT_PENDING: c_int = 2;
 const SNAPSHOT_READY: c_int = 3;
 /// PostgreSQL's default for both delays, in milliseconds.
 const DELAY_DEFAULT: c_int = 30_000;
+/// A backend may act on its cancellation only when the hold is within its limits again. For this many seconds it still
+/// gives the cause.
+const CAUSE_LINGERS: i64 = 30;
 /// SQLSTATE 40001, of a conflict with recovery, at six bits a character.
 const CONFLICT: c_int = 4 | 1 << 24;
 
@@ -50,9 +53,37 @@ struct Shared {
     percent: AtomicI32,
     /// A [`Cause`], or zero.
     cause: AtomicU32,
+    /// The latest cause, also once it is over; its limit when it began; and when it was last given, by [`uptime`].
+    latest_cause: AtomicU32,
+    latest_limit: AtomicI32,
+    latest_at: AtomicI64,
     /// The startup process, and its `standbyState` at the last signal.
     startup: AtomicI32,
     snapshot: AtomicI32,
+}
+
+impl Shared {
+    fn limit(&self, cause: Cause) -> c_int {
+        if cause == Cause::Time { &self.seconds } else { &self.percent }.load(SeqCst)
+    }
+
+    /// Why queries are cancelled, or have just been, and the limit that was exceeded.
+    fn explanation(&self) -> Option<(Cause, c_int)> {
+        if let Some(cause) = Cause::decode(self.cause.load(SeqCst)) {
+            return Some((cause, self.limit(cause)));
+        }
+        let cause = Cause::decode(self.latest_cause.load(SeqCst))?;
+        let is_recent = uptime() - self.latest_at.load(SeqCst) <= CAUSE_LINGERS;
+        is_recent.then(|| (cause, self.latest_limit.load(SeqCst)))
+    }
+}
+
+/// Seconds on a clock that all processes share.
+fn uptime() -> i64 {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: it writes only to `now`.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now) };
+    now.tv_sec
 }
 
 /// What is looked up once, since a signal handler cannot.
@@ -167,6 +198,13 @@ pub fn watch(argument: u32, waits_for_query: fn() -> bool) -> Result<Replay, i32
         let (replayed, waits_for_query) = ((hooked.replayed)(null_mut()), waits_for_query());
         let before = shared.cause.load(SeqCst);
         let cause = if before == Cause::Promotion as u32 { before } else { argument };
+        if let Some(given) = Cause::decode(cause) {
+            if cause != before {
+                shared.latest_limit.store(shared.limit(given), SeqCst);
+            }
+            shared.latest_at.store(uptime(), SeqCst);
+            shared.latest_cause.store(cause, SeqCst);
+        }
         shared.cause.store(cause, SeqCst);
         // Repeated, because a reload gives the process its delays back.
         let is_due = cause != 0 || before != 0 || shared.snapshot.load(SeqCst) != SNAPSHOT_READY;
@@ -252,10 +290,9 @@ fn extend_archive_delay(hooked: &Hooked) {
 /// Runs before a message goes to the log and to the client.
 unsafe extern "C" fn explain_cancellation(error: *mut c_void) {
     let Some(hooked) = HOOKED.get() else { return };
-    let shared = hooked.shared;
     // SAFETY: the message is on top of the server's stack of errors. Each format takes at most the one number.
     unsafe {
-        if let Some(cause) = Cause::decode(shared.cause.load(SeqCst))
+        if let Some((cause, limit)) = hooked.shared.explanation()
             && (hooked.error_code)() == CONFLICT
             && (hooked.in_recovery)()
         {
@@ -265,8 +302,7 @@ unsafe extern "C" fn explain_cancellation(error: *mut c_void) {
                 Cause::Disk => c"The WAL that this replica has yet to replay is filling its disk. Give the instance a larger disk or a smaller cache, or shorten the transaction.",
                 Cause::Promotion => c"This replica is being promoted to writer. Repeat the transaction on another replica.",
             };
-            let limit = if cause == Cause::Time { &shared.seconds } else { &shared.percent };
-            (hooked.hint)(format.as_ptr(), limit.load(SeqCst));
+            (hooked.hint)(format.as_ptr(), limit);
         }
         if let Some(next) = hooked.next_log_hook {
             next(error);
