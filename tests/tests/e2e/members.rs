@@ -50,6 +50,8 @@ fn a_lost_node_is_rebuilt_on_another_of_its_zone_while_writing_goes_on() -> Resu
         ("postgresql", "18"),
         ("mysql", "10.11"),
         ("mysql", "11.8"),
+        ("mysql", "8.4"),
+        ("mysql", "9.7"),
     ]
     .map(|(engine, version)| json!({ "engine": engine, "engine_version": version }));
     let listed = node(&cluster, "b1")?;
