@@ -44,6 +44,22 @@ fn writer(cluster: &Cluster) -> Result<String> {
     Ok(writer.context("a writer")?.0)
 }
 
+/// The studies keep every core busy, so the control plane can miss the replicas' heartbeats. It then refuses, and has
+/// changed nothing.
+#[cfg(feature = "suites")]
+fn switch_over(cluster: &Cluster) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let output = cluster.try_sixfold(&["failover"])?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        if !said.contains("has no replica to promote") || began.elapsed() >= PATIENCE {
+            ensure!(output.status.success(), "{said}\n{}", cluster.logs());
+            return Ok(());
+        }
+        wait_for_replicas(cluster, 2)?;
+    }
+}
+
 struct Studies(Vec<(Isolation, Study)>);
 
 impl Studies {
@@ -101,7 +117,7 @@ fn each_level_keeps_its_promise_while_the_writer_is_killed_hangs_and_is_exchange
     cluster.kill(&hung, "CONT")?;
     wait_for_replicas(&cluster, 2)?;
 
-    cluster.sixfold(&["failover"])?;
+    switch_over(&cluster)?;
     studies.wait_for_progress()?;
     studies.check(&mut cluster.connect_when_ready()?)
 }
