@@ -55,6 +55,22 @@ fn lose_newest(shared: &Shared, count: usize, matches: impl Fn(&str) -> bool) {
     newest.for_each(|key| drop(world.objects.remove(key)));
 }
 
+/// An object that two indexes have named is no longer recent, and is left to the drills. If the newest is such a one,
+/// this waits for the next.
+fn lose_a_recent_one(shared: &Shared, rig: &mut Rig<'_>, matches: fn(&str) -> bool) {
+    let indexes_since = || {
+        let world = shared.lock();
+        let later = world.written_keys.iter().rev().take_while(|key| !matches(key));
+        later.filter(|key| key.contains("/index/")).count()
+    };
+    let mut steps = 0..2000;
+    while indexes_since() > 1 {
+        steps.next().expect("another one is written");
+        rig.step(0);
+    }
+    lose_newest(shared, 1, matches);
+}
+
 /// How many objects were written after the oldest index that the bucket still has.
 fn since_oldest_index(shared: &Shared) -> usize {
     let world = shared.lock();
@@ -84,8 +100,8 @@ fn what_is_advertised_after_the_bucket_has_lost_objects_restores_and_no_snapshot
                 let count = since_oldest_index(shared).min(10 + rig.below(10) as usize);
                 lose_newest(shared, count, |_| true);
             }
-            2 => lose_newest(shared, 1, |key| key.contains("/log/")),
-            3 => lose_newest(shared, 1, |key| key.ends_with(".save")),
+            2 => lose_a_recent_one(shared, &mut rig, |key| key.contains("/log/")),
+            3 => lose_a_recent_one(shared, &mut rig, |key| key.ends_with(".save")),
             // The next generation has to find out by itself.
             _ => {
                 rig.request();
