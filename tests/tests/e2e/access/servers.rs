@@ -50,8 +50,8 @@ impl Server {
         let address = SocketAddr::new(host.parse()?, port.parse()?);
         let mut config = Config::new();
         config.host_path(pgdata.join(sockets)).port(address.port()).user("postgres");
-        // Green is read-only by default.
-        config.options("-c default_transaction_read_only=off");
+        // Green is read-only by default, and refuses commits that are not made on purpose.
+        config.options("-c default_transaction_read_only=off -c sixfold.allow_changes=on");
         let mut admin = config.connect(NoTls)?;
         let is_replica = value(&mut admin, "select pg_is_in_recovery()")?;
         Ok(Server { address, is_replica, pgdata: pgdata.to_owned(), config, admin })
