@@ -110,12 +110,10 @@ impl<'a> Round<'a> {
             let counted_before = if self.plan.is_stopped { 0.0 } else { self.repaired() };
             self.attempt()?;
             site.model.verdict()?;
-            let mut failures = self.failures.all();
-            failures.retain(|failure| !self.has_waited_for_replay(failure));
-            if let (true, Some(first)) = (is_unnoticed, failures.first())
+            if let (true, Some(first)) = (is_unnoticed, self.failures.all().first())
                 && !self.has_hit_another_file()
             {
-                anyhow::bail!("{} queries FAILED, first: {first}", failures.len());
+                anyhow::bail!("{} queries FAILED, first: {first}", self.failures.all().len());
             }
             let must_be_counted = self.must_be_counted();
             let begun = Instant::now();
@@ -143,22 +141,6 @@ impl<'a> Round<'a> {
         self.check_afterwards()?;
         let failures = self.failures.all().len();
         Ok(format!("{hits} hits, {repaired} repaired, {failures} queries failed"))
-    }
-
-    /// A replica gives up on a block that a record may have changed while replay stands still in that record, as
-    /// `docs/use/cache.md` says. Its daemon must have given that reason for this very block.
-    fn has_waited_for_replay(&self, failure: &str) -> bool {
-        let logged = || {
-            let (_, rest) = failure.split_once("could not read block ")?;
-            let (block, rest) = rest.split_once(" in file \"base/")?;
-            let (file, _) = rest.split_once('"')?;
-            Some(format!("block=block {block} of 1663/{file} reason=replay stands still"))
-        };
-        let log = self.site.cluster.data_dir().join(format!("log/{}.log", self.victim.name));
-        self.plan.victim == Role::Replica
-            && logged().is_some_and(|line| {
-                std::fs::read_to_string(log).is_ok_and(|log| log.contains(&line))
-            })
     }
 
     /// A bad block that a table has given up may go to a file that PostgreSQL cannot do without.
