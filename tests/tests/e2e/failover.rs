@@ -333,6 +333,26 @@ fn strike_server(instance: &Value, stroke: i32) -> Result<()> {
     Ok(())
 }
 
+/// After a switchover, the old writer needs the new one to start as a replica.
+#[cfg(feature = "suites")]
+#[test]
+fn a_replica_that_is_still_starting_takes_over_before_the_endpoint_gives_up() -> Result<()> {
+    let cluster = Cluster::up(Options::with(&["--replicas", "1"]))?;
+    cluster.connect()?.batch_execute("create table kept(n int)")?;
+    for round in 1..=5 {
+        all_ready(&cluster, 2)?;
+        cluster.sixfold(&["failover", "--target", "replica-1"])?;
+        cluster.kill("replica-1", "KILL")?;
+        // One attempt, which the endpoint holds for a limited time.
+        let mut client = cluster.connect_to_database("postgres")?;
+        client.batch_execute("insert into kept values (1)")?;
+        let kept: i64 = client.query_one("select count(*) from kept", &[])?.get(0);
+        ensure!(kept == round, "{kept} of {round} rows");
+        cluster.start("replica-1")?;
+    }
+    Ok(())
+}
+
 #[cfg(feature = "suites")]
 #[test]
 fn a_replica_whose_postgres_hangs_takes_over_all_the_same_when_there_is_no_other() -> Result<()> {

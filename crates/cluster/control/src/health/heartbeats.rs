@@ -54,6 +54,8 @@ pub(crate) struct Heartbeats {
     replays: BTreeMap<String, ReplayReport>,
     /// The instances whose last heartbeat has said that their page cache is in memory.
     pub(crate) caches_in_memory: BTreeSet<String>,
+    /// The volumes, with their epochs, whose writers were down at the last look.
+    pub(crate) writers_down: BTreeSet<(VolumeId, u64)>,
     nodes: BTreeMap<NodeId, Told>,
     /// The nodes that have named each volume's writer.
     hearing: BTreeMap<VolumeId, BTreeSet<NodeId>>,
@@ -129,6 +131,7 @@ impl Heartbeats {
             instances: BTreeMap::new(),
             replays: BTreeMap::new(),
             caches_in_memory: BTreeSet::new(),
+            writers_down: BTreeSet::new(),
             nodes: BTreeMap::new(),
             hearing: BTreeMap::new(),
             ordered: BTreeMap::new(),

@@ -1,7 +1,7 @@
 //! Heartbeats of instances, and who is told to write next: `failover` decided on what is known, made durable,
 //! given out with the answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -34,9 +34,11 @@ impl Inner {
     fn answer(&self, volume: VolumeId, instance: &str) -> Result<HeartbeatAnswer, Problem> {
         let volume = self.state.volume(volume)?;
         let (hold, writer) = self.of_replicas(volume.id, volume.epoch);
+        // A replica that waited for a writer that is down could not take over from it (rule C25).
+        let is_down = self.heartbeats.writers_down.contains(&(volume.id, volume.epoch));
         Ok(HeartbeatAnswer {
             hold,
-            writer,
+            writer: writer.filter(|_| !is_down),
             epoch: volume.epoch,
             geometry_epoch: volume.geometry_epoch,
             news: self.news.of_volume(volume.id),
@@ -187,6 +189,7 @@ impl Service {
         let inner = &mut *inner;
         inner.heartbeats.tick(runtime::now());
         let (mut orders, mut changes) = (BTreeMap::new(), Vec::new());
+        let mut writers_down = BTreeSet::new();
         for volume in inner.state.volumes.values().filter(|volume| inner.is_current(volume.id)) {
             if inner.clean_stops.is_requested(volume.id) {
                 let order = (volume.id, Order::Retire { epoch: volume.epoch });
@@ -199,7 +202,12 @@ impl Service {
             {
                 continue;
             }
-            let ordinary = || failover::decide(&inner.scene(volume));
+            let ordinary = || {
+                let scene = inner.scene(volume);
+                writers_down
+                    .extend(failover::has_stopped(&scene).then_some((volume.id, volume.epoch)));
+                failover::decide(&scene)
+            };
             match inner.region_step(volume).unwrap_or_else(ordinary) {
                 Step::Rest => {}
                 Step::Tell { to, order, why } => {
@@ -222,7 +230,9 @@ impl Service {
                 }
             }
         }
-        if inner.heartbeats.give(orders) {
+        let has_news = inner.heartbeats.writers_down != writers_down;
+        inner.heartbeats.writers_down = writers_down;
+        if inner.heartbeats.give(orders) || has_news {
             self.stir.send_replace(());
         }
         if let Err(problem) = inner.commit(changes) {

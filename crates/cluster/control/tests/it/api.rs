@@ -17,6 +17,8 @@ use registry::{
 use types::{Incarnation, SegmentId};
 use wire::{Decoder, Frame, Message, Welcome};
 
+mod failover;
+
 /// A node that creates what it is told to, while it is up.
 pub(crate) struct FakeNode {
     name: &'static str,
@@ -541,55 +543,4 @@ fn a_limit_is_kept_and_one_below_any_database_is_refused() {
     assert_eq!(limit(&client, None).expect("lifted").limit_bytes, None);
     client.heartbeat(&beat(&volume, "ready")).expect("known");
     assert_eq!(client.volume_use(volume.id).expect("told").live_bytes, Some(5 << 20));
-}
-
-#[test]
-fn a_replica_is_told_to_take_over_while_its_heartbeat_waits() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (_control, client) = start(dir.path());
-    let _nodes = six_nodes(&client);
-    let volume = open(&client, &create(&client).expect("created"));
-    client.heartbeat(&beat(&volume, "ready")).expect("heard");
-    let replica = |wait_ms| InstanceHeartbeat {
-        epoch: volume.epoch,
-        state: "ready".to_owned(),
-        endpoint: "127.0.0.1:5433".to_owned(),
-        replay_lsn: Some("0/16B3748".parse().expect("valid")),
-        wait_ms,
-        ..InstanceHeartbeat::first("replica-1".to_owned(), InstanceRole::Replica, volume.id)
-    };
-    let quiet = client.heartbeat(&replica(0)).expect("heard");
-    assert_eq!(
-        (quiet.order, quiet.writer.map(|w| w.endpoint)),
-        (None, Some("127.0.0.1:5432".into()))
-    );
-
-    // An operator's wish goes by way of the writer.
-    let wish = SwitchOver { target: Some("replica-1".to_owned()) };
-    let begun = client.switch_over(volume.id, &wish).expect("begun");
-    assert_eq!((begun.from.as_str(), begun.to.as_str()), ("writer", "replica-1"));
-    wait_until("the writer is told to retire", || {
-        client.heartbeat(&replica(0)).expect("heard");
-        let answer = client.heartbeat(&beat(&volume, "ready")).expect("heard");
-        answer.order == Some(Order::Retire { epoch: volume.epoch })
-    });
-    let asked = client.clone();
-    let (waiting, epoch) = (replica(5_000), volume.epoch);
-    let told = std::thread::spawn(move || {
-        loop {
-            let answer = asked.heartbeat(&waiting).expect("heard");
-            if answer.order.is_some() {
-                return answer;
-            }
-        }
-    });
-    client.heartbeat(&beat(&volume, "retired")).expect("heard");
-    assert_eq!(told.join().expect("told").order, Some(Order::TakeOver { epoch }));
-    let wish = OpenVolume { instance: "replica-1".to_owned(), expected_epoch: Some(epoch) };
-    assert_eq!(client.open_volume(volume.id, &wish).expect("its own").epoch, epoch + 1);
-    let late = client.open_volume(volume.id, &wish).expect_err("somebody was first");
-    assert_eq!(late.code(), Some(ProblemCode::Changed));
-    wait_until("the order is over", || {
-        client.heartbeat(&replica(0)).expect("heard").order.is_none()
-    });
 }

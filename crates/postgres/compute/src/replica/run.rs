@@ -49,8 +49,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Longest orderly shutdown.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
-/// A server that starts and hears of no writer for so long is given up.
-const STARTS_ALONE: Duration = Duration::from_secs(10);
+/// A server that starts and hears of no writer for so long is given up. If there is no other replica, writes wait for that.
+const STARTS_ALONE: Duration = Duration::from_secs(2);
+
 /// Runs a replica until it is asked to stop, or has been the writer.
 ///
 /// # Errors
