@@ -102,7 +102,13 @@ pub fn note_under_way(board: &Board, name: &SegmentName, blocks: Range<u32>, pag
         let end = call(&UNDER_WAY).unwrap_or(u64::MAX);
         board.note_under_way(end);
         if let Some(checks) = board.checks() {
-            blocks.for_each(|block| checks.note_under_way(name, block, page, end));
+            for block in blocks {
+                if hook::HOOK.get().is_none() {
+                    // Nothing tells which blocks the record has.
+                    checks.note_markable(name, block, end);
+                }
+                checks.note_under_way(name, block, page, end);
+            }
         }
     }
 }

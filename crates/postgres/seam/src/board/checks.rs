@@ -67,6 +67,8 @@ pub struct Checks {
     wal_floor: AtomicU64,
     under_way: [AtomicU64; BLOCK_CLASSES],
     marked_under_way: [AtomicU64; BLOCK_CLASSES],
+    /// The ends of the records that may have set all-visible marks.
+    markable: [AtomicU64; BLOCK_CLASSES],
     /// By page number, modulo their count: a tag that tells the page from others there, and its hash. Zero for none.
     wal_pages: [AtomicU64; WAL_PAGES],
 }
@@ -156,22 +158,31 @@ impl Checks {
             && self.wal_page(page) == before
     }
 
+    /// Call it before the replay of a record that may mark this block all-visible, which can leave its LSN as it is.
+    pub fn note_markable(&self, name: &SegmentName, block: u32, end: u64) {
+        raise(&self.markable, name, block, end);
+    }
+
+    /// The same for a record whose blocks are not known.
+    pub fn note_all_markable(&self, end: u64) {
+        for bound in &self.markable {
+            bound.fetch_max(end, SeqCst);
+        }
+    }
+
     /// [`super::Board::note_under_way`] for one block, and what is written to it if that is known.
     ///
     /// A page of a main fork shows whether the record has changed it: by its LSN, or else by its all-visible mark. That
     /// matters when the record is about to read this very block, because replay then waits for the block's repair.
     pub fn note_under_way(&self, name: &SegmentName, block: u32, page: Option<&Page>, end: u64) {
-        let raise = |bounds: &[AtomicU64], to| {
-            for class in classes_of(name, block) {
-                bounds[class].fetch_max(to, SeqCst);
-            }
-        };
         let Some(page) = page.filter(|page| name.fork == 0 && lsn_of(page) != 0) else {
-            return raise(&self.under_way, end);
+            return raise(&self.under_way, name, block, end);
         };
-        raise(&self.under_way, end.min(lsn_of(page)));
+        raise(&self.under_way, name, block, end.min(lsn_of(page)));
         if page[FLAGS_AT] & ALL_VISIBLE != 0 {
-            raise(&self.marked_under_way, end);
+            // While a query holds replay up, enough pages with older marks may be written to reach every class.
+            let marked = end.min(bound_of(&self.markable, name, block));
+            raise(&self.marked_under_way, name, block, marked);
         }
     }
 
@@ -192,6 +203,12 @@ impl Checks {
 fn classes_of(name: &SegmentName, block: u32) -> [usize; CLASSES_PER_BLOCK] {
     let hash = name.hash_of_block(block);
     std::array::from_fn(|number| (hash >> (16 * number)) as usize % BLOCK_CLASSES)
+}
+
+fn raise(bounds: &[AtomicU64], name: &SegmentName, block: u32, to: u64) {
+    for class in classes_of(name, block) {
+        bounds[class].fetch_max(to, SeqCst);
+    }
 }
 
 fn bound_of(bounds: &[AtomicU64], name: &SegmentName, block: u32) -> u64 {

@@ -9,7 +9,7 @@ use std::ffi::{CStr, c_int};
 use std::sync::OnceLock;
 
 use super::abi::{self, Block, Buffer, Files, Page, Reader, Redo, Server};
-use crate::process;
+use crate::{checked, process};
 
 pub(super) const HEAP_CLEANUP: usize = 9;
 pub(super) const HEAP: usize = 10;
@@ -99,12 +99,20 @@ impl Hook {
             let is_as_expected = !record.is_null()
                 && ((*record).start, (*record).end) == ((*reader).start, end)
                 && usize::from((*record).manager) == manager;
+            // Only these records mark a page all-visible without giving it their LSN.
+            let marks = checked::checks().filter(|_| manager == HEAP_CLEANUP);
             if !is_as_expected {
+                marks.inspect(|checks| checks.note_all_markable(end));
                 return redo(reader);
             }
             let first = (&raw mut (*record).blocks).cast::<Block>();
             let count = usize::try_from((*record).last_block + 1).unwrap_or(0);
             let blocks = || std::slice::from_raw_parts_mut(first, count);
+            if let Some(checks) = marks {
+                for (name, within) in blocks().iter().filter(|of| of.is_read()).map(Block::place) {
+                    checks.note_markable(&name, within, end);
+                }
+            }
             let apply = || {
                 for block in blocks().iter_mut().filter(|of| of.is_read() && !of.has_stand_in()) {
                     if self.is_placeholder(block) {

@@ -129,6 +129,7 @@ fn standby(block: u32, written: &[u8], stored: &[u8]) -> World {
     let world = lost(written, Some(stored));
     world.board.set_mode(Mode::Follow);
     let checks = world.board.checks().expect("checked");
+    checks.note_markable(&NAME, block, 1200);
     checks.note_under_way(&NAME, block, written.try_into().ok(), 1200);
     world
 }
@@ -157,6 +158,20 @@ fn a_replica_does_not_wait_because_another_block_was_written() {
     }
     assert_eq!(repair(&world, 0), Ok(()));
     assert!((1..1024).all(|block| checks.under_way(&NAME, block) < 1200));
+}
+
+/// A query that holds replay up evicts many pages, and so does a restartpoint.
+#[test]
+fn a_replica_does_not_wait_because_many_blocks_with_older_marks_were_written() {
+    let world = standby(0, &page(200), &page(200));
+    let checks = world.board.checks().expect("checked");
+    let mut marked = page(200);
+    marked[10] = 4;
+    for block in 1..20_000 {
+        checks.note_markable(&NAME, block, 300);
+        checks.note_under_way(&NAME, block, marked[..].try_into().ok(), 1200);
+    }
+    assert_eq!(repair(&world, 0), Ok(()));
 }
 
 #[test]
