@@ -378,9 +378,11 @@ fn three_regions_rejoin_behind_and_beyond_a_fork_and_an_operator_decides_a_confl
         note(&regions, at, regions.names[at])?;
     }
     regions.wan.set_cut(false);
-    regions.wait_for("north sees the conflict", || {
-        Ok(regions.view(NORTH)?.status("east").filter(|east| east.conflict).map(drop))
-    })?;
+    for (at, other) in [(NORTH, "east"), (EAST, "north")] {
+        regions.wait_for("both regions see the conflict", || {
+            Ok(regions.view(at)?.status(other).filter(|other| other.conflict).map(drop))
+        })?;
+    }
     assert_refused(cluster.try_sixfold(&["global", "switchover", "--to=east"])?, "diverged");
     regions.global(&["failover", "--to=north", "--allow-data-loss"])?;
     cluster.start("west")?;
