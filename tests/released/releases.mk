@@ -13,6 +13,8 @@ BINARIES_0.1.0 := $(SIXFOLD_RELEASE_0_1_DIR)
 BINARIES_0.2.0 := $(SIXFOLD_RELEASE_0_2_DIR)
 BINARIES_0.3.0 := $(SIXFOLD_RELEASE_0_3_DIR)
 BINARIES_0.4.0 := $(SIXFOLD_RELEASE_DIR)
+# It pins no toolchain, and Rust 1.100 has a lint that rejects its preload library.
+FLAGS_0.1.0 := --config 'target."cfg(all())".rustflags=["--cap-lints=warn"]'
 source_of = $(CURDIR)/target/released-$(COMMIT_$(1))
 binaries_of = $(abspath $(or $(BINARIES_$(1)),$(call source_of,$(1))/target/release))
 # As in the names of tests: 0_2.
@@ -37,7 +39,7 @@ release-%: install
 	elif [ -z "$(BINARIES_$*)" ]; then \
 	  echo "Commit $(COMMIT_$*) is not in this clone. Run 'git fetch --unshallow', or see docs/operate/upgrading.md." >&2; exit 1; \
 	fi
-	$(if $(BINARIES_$*),,cd "$(call source_of,$*)" && $(CARGO) build --release --locked --target-dir target \
+	$(if $(BINARIES_$*),,cd "$(call source_of,$*)" && $(CARGO) build --release --locked --target-dir target $(FLAGS_$*) \
 	  -p sixfold-sixfold -p sixfold-shim $(if $(filter 0.1.0,$*),,-p sixfold-mysql-shim) $(if $(filter 0.1.0 0.2.0,$*),,-p sixfold-operator))
 
 test-upgrade: install-suites released
@@ -47,7 +49,7 @@ test-upgrade: install-suites released
 upgrade-fixtures: install-suites released
 	SIXFOLD_REGENERATE=$(or $(ARGS),all) $(WITH_RELEASE) $(if $(FIRST_RELEASE),upgrade::regenerate_0_1) $(if $(LATER_RELEASES),upgrade::regenerate_later)
 
-# Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of Rust 1.95, which the releases up to 0.4 pin.
+# Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of the Rust versions that the releases pin.
 released-api: last-release
 	cd "$(RELEASE_SOURCE)" && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --cap-lints allow' \
 	  $(CARGO) doc --locked --no-deps --lib --target-dir target/api --workspace \
