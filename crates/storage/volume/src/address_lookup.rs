@@ -27,6 +27,22 @@ impl AddressLookup {
         AddressLookup { control: control.clone(), volume, asked: Instant::now(), pending: None }
     }
 
+    /// One whose request has been answered like this.
+    #[cfg(test)]
+    pub fn answered(addresses: Addresses) -> AddressLookup {
+        let thread = std::thread::spawn(|| Some(addresses));
+        while !thread.is_finished() {
+            std::thread::yield_now();
+        }
+        let unused = Client::new("127.0.0.1:0");
+        AddressLookup { pending: Some(thread), ..AddressLookup::new(&unused, VolumeId(1)) }
+    }
+
+    /// Ignores the answer to a request that is under way.
+    pub fn discard(&mut self) {
+        self.pending = None;
+    }
+
     /// Returns an answer that has arrived. A request that fails is repeated for as long as `is_needed`.
     pub fn poll(&mut self, now: Instant, is_needed: impl FnOnce() -> bool) -> Option<Addresses> {
         if self.pending.is_none() && now >= self.asked + ASK_EVERY {

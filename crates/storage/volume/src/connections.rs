@@ -157,6 +157,10 @@ impl Links {
                 address.clone_into(&mut link.address);
                 link.retry_at = now;
                 link.backoff = BACKOFF_MIN;
+                // It might bring the old address back, and nothing would tell of the new one again.
+                if let Some(lookup) = &mut self.lookup {
+                    lookup.discard();
+                }
             }
             return;
         }
@@ -446,5 +450,29 @@ impl Links {
             into.push(LinkEvent::Barred(link.node, refusal.to_string()));
         }
         into.push(LinkEvent::Down(link.node));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{ClusterId, VolumeId};
+    use wire::Speaker;
+
+    use super::*;
+
+    #[test]
+    fn an_earlier_lookup_does_not_undo_a_change_of_address() -> anyhow::Result<()> {
+        let node: NodeId = "b1".parse()?;
+        let from = Speaker::Instance { name: "writer".parse()?, volume: VolumeId(1) };
+        let party = Party { cluster: ClusterId(1), from, az: None, az_latency: Duration::ZERO };
+        for (told, expected) in [("first:1", "found:1"), ("latest:1", "latest:1")] {
+            let mut links = Links::new(party.clone())?;
+            links.add(node, "first:1");
+            links.follow_addresses(AddressLookup::answered([(node, "found:1".to_owned())].into()));
+            links.add(node, told);
+            links.correct_addresses(Instant::now());
+            assert_eq!(Vec::from_iter(links.links.iter().map(|link| &link.address)), [expected]);
+        }
+        Ok(())
     }
 }
