@@ -20,6 +20,8 @@ const NODES_MIN: usize = 4;
 /// Slow without a break for so long is suspect; quick without a break for so long is not any more.
 const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 const TRUST_AFTER: Duration = Duration::from_secs(5);
+/// A delay says nothing about a node after so long. On an idle volume, no later batch would correct it.
+const MEASURED_FOR: Duration = Duration::from_secs(10);
 
 /// A batch that a node has been sent and not acknowledged.
 #[derive(Debug)]
@@ -35,8 +37,8 @@ struct Pulse {
     followed: Option<Followed>,
     /// Since when it has not been connected, or not said anything after it was again.
     away: Option<Instant>,
-    /// Usual time from sending a batch to its acknowledgement.
-    usual: Option<Duration>,
+    /// Usual time from sending a batch to its acknowledgement, and when that was last measured.
+    usual: Option<(Duration, Instant)>,
     heard: Option<Instant>,
     slow_since: Option<Instant>,
     quick_since: Option<Instant>,
@@ -46,9 +48,23 @@ struct Pulse {
 impl Pulse {
     /// What it takes, or has taken already where it takes longer than usual.
     fn delay(&self, now: Instant) -> Option<Duration> {
+        self.waiting(now).max(self.recent(now))
+    }
+
+    /// The same however long ago it was measured, so that the nodes of idle groups do not lower the median.
+    fn last_delay(&self, now: Instant) -> Option<Duration> {
+        self.waiting(now).max(self.usual.map(|(usual, _)| usual))
+    }
+
+    fn waiting(&self, now: Instant) -> Option<Duration> {
         let since = self.followed.iter().map(|followed| followed.since).chain(self.away);
-        let waiting = since.map(|since| now.saturating_duration_since(since));
-        waiting.chain(self.usual).max()
+        since.map(|since| now.saturating_duration_since(since)).max()
+    }
+
+    /// Its usual delay, if that was measured lately.
+    fn recent(&self, now: Instant) -> Option<Duration> {
+        let (usual, measured) = self.usual?;
+        (now.saturating_duration_since(measured) < MEASURED_FOR).then_some(usual)
     }
 
     /// Takes note of how it is now; true when it is suspect.
@@ -91,7 +107,8 @@ impl Suspicion {
         let reached = |followed: &mut Followed| followed.group == group && followed.end <= scl;
         if let Some(followed) = pulse.followed.take_if(reached) {
             let took = now.saturating_duration_since(followed.since);
-            pulse.usual = Some(pulse.usual.map_or(took, |usual| (usual * 3 + took) / 4));
+            let usual = pulse.recent(now).map_or(took, |usual| (usual * 3 + took) / 4);
+            pulse.usual = Some((usual, now));
         }
     }
 
@@ -129,7 +146,8 @@ impl Suspicion {
 
     /// Beyond which a node is slow; none while too few are known.
     fn limit(&self, now: Instant) -> Option<Duration> {
-        let mut delays: Vec<_> = self.nodes.values().filter_map(|pulse| pulse.delay(now)).collect();
+        let mut delays: Vec<_> =
+            self.nodes.values().filter_map(|pulse| pulse.last_delay(now)).collect();
         delays.sort_unstable();
         let median = delays.get(delays.len().saturating_sub(1) / 2).copied();
         median.filter(|_| delays.len() >= NODES_MIN).map(|median| (median * TIMES).max(FLOOR))
@@ -254,6 +272,24 @@ mod tests {
         assert_eq!(world.run(1, but(&[(0, None)])), "a1");
         assert_eq!(world.run(4, WELL), "a1", "they count without a break");
         assert_eq!(world.run(5, WELL), "");
+    }
+
+    #[test]
+    fn a_late_acknowledgement_is_forgotten_when_nothing_more_is_written() {
+        let mut world = World::new();
+        world.run(5, WELL);
+        assert_eq!(world.run(4, but(&[(0, None)])), "a1");
+        for node in names() {
+            world.suspicion.acknowledged(node, GROUP, Lsn(world.end), world.now);
+        }
+        world.suspicion.away(names()[1], world.now);
+        for _ in 0..20 {
+            world.now += Duration::from_secs(1);
+            world.suspicion.judge(world.now);
+        }
+        assert_eq!(world.suspects(), "a2", "only the one that is not connected");
+        world.sent.clear();
+        assert_eq!(world.run(6, WELL), "");
     }
 
     #[test]
