@@ -1,6 +1,7 @@
 //! Steps that change one database through its manifest.
 
 use anyhow::{Result, ensure};
+use postgres::error::SqlState;
 use tests::Ledger;
 use tests::cluster::PATIENCE;
 use tests::cluster::kubernetes::Nodes;
@@ -64,6 +65,10 @@ pub fn upgrades_beside(nodes: &Nodes) -> Result<()> {
 pub fn imports_and_upgrades(nodes: &Nodes) -> Result<()> {
     nodes.apply("Cluster", "old-old1", "parameters: {wal_level: logical}")?;
     nodes.reconciled("old-old1")?;
+    let refusal = nodes.connect("old-old1")?.batch_execute("create table lost ()").err();
+    let code = refusal.as_ref().and_then(postgres::Error::code);
+    ensure!(code == Some(&SqlState::READ_ONLY_SQL_TRANSACTION), "old blue said {refusal:?}");
+    nodes.sh(&format!("{SIXFOLD} volume allow-writes default--old-old1"))?;
     nodes.connect("old-old1")?.batch_execute(
         "alter table ledger_b replica identity full; create table t (n int primary key)",
     )?;
