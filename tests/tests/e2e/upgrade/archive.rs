@@ -1,4 +1,4 @@
-//! The archives in `tests/released`: tar, compressed with zstd.
+//! The archives in `tests/released`: tar, compressed with zstd. One that is elsewhere is named by its absolute path.
 
 use std::fs::File;
 use std::path::Path;

@@ -118,6 +118,21 @@ const FOURTH: Unlisted = Unlisted {
         "run verify-volume a1",
     ],
 };
+const FIFTH: Unlisted = Unlisted {
+    roles: &[],
+    commands: &["host command"],
+    lines: &[
+        "run access grant --cluster=a1",
+        "run access grant --level=administer",
+        "run access grant --level=operate",
+        "run access-key create --level=administer",
+        "run access-key create --level=operate",
+        "run audit a1",
+        "run blue-green switchback",
+        "run insight --cluster=a1",
+        "run insight a1",
+    ],
+};
 
 /// What the help of a release does not show, including that of earlier releases.
 pub fn unlisted(release: Release) -> &'static [&'static Unlisted] {
@@ -125,6 +140,7 @@ pub fn unlisted(release: Release) -> &'static [&'static Unlisted] {
         Release::V0_2 => &[&SECOND],
         Release::V0_3 => &[&FIRST, &SECOND, &THIRD],
         Release::V0_4 => &[&FIRST, &SECOND, &THIRD, &FOURTH],
+        Release::V0_5 => &[&FIRST, &SECOND, &THIRD, &FOURTH, &FIFTH],
     }
 }
 
@@ -174,6 +190,7 @@ fn example(placeholder: &str) -> &'static str {
         "CLASS" => "db.t4g.medium",
         "DOMAIN" => "db.example.com",
         "FILE" | "DIR" | "IMAGES" => "file",
+        "LEVEL" | "read|operate|administer" => "read",
         "LISTEN" => "127.0.0.1",
         "MEMBERS" => "http://127.0.0.1:1",
         "NAME" | "NODE" | "VOLUME" | "USER" => "a1",

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::Build;
+use super::{Build, released_file};
 
 /// Ordered by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,11 +13,14 @@ pub(crate) enum Release {
     V0_2,
     V0_3,
     V0_4,
+    V0_5,
 }
 
 impl Release {
     pub const ALL: [Release; 3] = [Release::V0_2, Release::V0_3, Release::V0_4];
     pub const LAST: Release = Release::V0_4;
+    /// The current build. It has no files yet, but the fixtures and tours already have what it adds.
+    pub const NEXT: Release = Release::V0_5;
 
     /// Runs a test for each release whose binaries the Makefile has named, newest first.
     pub fn for_each_built(test: impl Fn(Release) -> Result<()>) -> Result<()> {
@@ -34,6 +37,7 @@ impl Release {
             Release::V0_2 => format!("SIXFOLD_RELEASE_0_2_{suffix}"),
             Release::V0_3 => format!("SIXFOLD_RELEASE_0_3_{suffix}"),
             Release::LAST => format!("SIXFOLD_RELEASE_{suffix}"),
+            Release::NEXT => unreachable!("the current build needs no variable"),
         }
     }
 
@@ -50,10 +54,16 @@ impl Release {
 
     /// The root of its source tree.
     pub fn source(self) -> Result<PathBuf> {
+        if self == Release::NEXT {
+            return Ok(released_file("../.."));
+        }
         self.directory("SOURCE")
     }
 
     pub(super) fn build(self) -> Result<Build> {
+        if self == Release::NEXT {
+            return Ok(Build::current());
+        }
         Build::named_by(&self.variable("DIR"))
     }
 
@@ -69,6 +79,7 @@ impl fmt::Display for Release {
             Release::V0_2 => "0.2.0",
             Release::V0_3 => "0.3.0",
             Release::V0_4 => "0.4.0",
+            Release::V0_5 => "0.5.0",
         })
     }
 }

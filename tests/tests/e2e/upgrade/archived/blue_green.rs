@@ -2,6 +2,7 @@
 //!
 //! It also has that release's other new records: a DB proxy with its pooler, a declaration, an instance's own parameter,
 //! a paused balancer, and an operation whose command was killed.
+//! From 0.5.0 on, a second cluster has been switched over, and can be switched back.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -52,6 +53,35 @@ fn interrupt_clone(dev: &Dev, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Counts the rows of a copy of `main`, after adding one.
+fn add_row(dev: &Dev, cluster: &str) -> Result<String> {
+    let writer = dev.endpoint(cluster, "writer")?;
+    writer.sql("insert into t select max(n) + 1 from t")?;
+    writer.sql("select count(*) from t")
+}
+
+fn switch_reversibly(dev: &Dev) -> Result<()> {
+    dev.sixfold("volume clone main shop")?;
+    dev.sixfold("cluster create shop --existing-volume")?;
+    dev.sixfold("blue-green create shop")?;
+    dev.sixfold("blue-green switchover shop --reversible")?;
+    ensure!(add_row(dev, "shop")? == "1001");
+    Ok(())
+}
+
+/// Old blue still refuses commits, and gets those from before and after the archive was written.
+fn switch_back(tour: &mut Tour<'_>) -> Result<()> {
+    let dev = tour.dev;
+    redirect(dev, "shop-old1", "shop")?;
+    eventually(|| dev.endpoint("shop", "writer")?.sql("select 1"))?;
+    ensure!(add_row(dev, "shop-old1").is_err(), "old blue takes commits");
+    ensure!(add_row(dev, "shop")? == "1002");
+    tour.run("blue-green show shop")?;
+    tour.run("blue-green switch-back shop --reversible")?;
+    ensure!(add_row(dev, "shop")? == "1003");
+    Ok(())
+}
+
 fn write(release: Release, dir: &Path) -> Result<()> {
     let arguments = ["--pg-version=15", "--backup=off", "--set=wal_level=logical"];
     let dev = Dev::up(&release.build()?, dir, &arguments)?;
@@ -65,6 +95,9 @@ fn write(release: Release, dir: &Path) -> Result<()> {
         "create table t(n int primary key); grant select on t to web;
          insert into t select generate_series(1, 1000)",
     )?;
+    if release >= Release::V0_5 {
+        switch_reversibly(&dev)?;
+    }
     dev.sixfold("blue-green create main --set work_mem=9MB")?;
     client.batch_execute("insert into t select generate_series(1001, 2000)")?;
     // The API server would finish the operation.
@@ -83,18 +116,20 @@ fn check_pooled(dev: &Dev, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// Green's subscription has blue's address, and each run of a fixture has another port.
-fn redirect_green(dev: &Dev) -> Result<()> {
+/// A follower's subscription has its source's address, which differs in each run of a fixture.
+fn redirect(dev: &Dev, follower: &str, source: &str) -> Result<()> {
+    let source = eventually(|| dev.endpoint(source, "writer"))?.0;
     let query = format!(
         "select format('alter subscription %I connection %L', subname,
-                       regexp_replace(subconninfo, 'host=[^&]*&port=[^&]*', 'host=127.0.0.1&port={}'))
+                       regexp_replace(subconninfo, 'host=[^&]*&port=[^&]*', 'host={}&port={}'))
          from pg_subscription",
-        dev.port()
+        source.ip(),
+        source.port()
     );
     eventually(|| {
-        let green = dev.endpoint("main-green", "writer")?;
+        let writer = dev.endpoint(follower, "writer")?;
         let allow = "set sixfold.allow_changes = on";
-        green.sql(&format!("begin read write; {allow}; {}; commit", green.sql(&query)?)).map(drop)
+        writer.sql(&format!("begin read write; {allow}; {}; commit", writer.sql(&query)?)).map(drop)
     })
 }
 
@@ -107,9 +142,9 @@ fn tour_operations(tour: &mut Tour<'_>) -> Result<()> {
     tour.run("operation resume copy")
 }
 
-fn open(&Opening { build, expected, .. }: &Opening<'_>, dir: &Path) -> Result<Lines> {
+fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Result<Lines> {
     let dev = Dev::up(build, dir, &[])?;
-    redirect_green(&dev)?;
+    redirect(&dev, "main-green", "main")?;
     check_pooled(&dev, "2000 4MB 77s")?;
     dev.connect()?.batch_execute("insert into t values (2001)")?;
     ensure!(dev.json("node balance")?["paused"] == true, "the balancer runs");
@@ -141,6 +176,9 @@ fn open(&Opening { build, expected, .. }: &Opening<'_>, dir: &Path) -> Result<Li
     tour.run("blue-green switchover main")?;
     check_pooled(&dev, "2001 9MB 77s")?;
     tour.run("blue-green delete main")?;
+    if release >= Release::V0_5 {
+        switch_back(&mut tour)?;
+    }
     tour_operations(&mut tour)?;
     Ok(tour.seen)
 }

@@ -3,44 +3,26 @@
 //! The archive has their configuration, certificates, etcd members and storage nodes, without logs and caches. From 0.3.0 on
 //! they also serve a domain.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
-use tests::cluster::open_to_everyone;
 use tests::tools::pg_bin;
-use tests::{Clocks, Namespaces};
 
 use super::super::outputs::{Lines, note, note_metrics};
 use super::super::{Build, Release, list, run};
+use super::hosts::{self, FIRST_HOSTS, Installation, PASSWORD, has_service_user};
 use super::{Fixture, Opening};
 use crate::mysql::harness::eventually;
 
 pub(super) const FIXTURE: Fixture = Fixture {
     name: "installation",
     since: Release::V0_2,
-    can_run: |_| tests::installed::program("etcd") && network().is_some(),
+    can_run: |_| hosts::can_run(),
     write,
-    left_out: &[
-        "var/log",
-        "agent/instances",
-        "agent/log",
-        "sixfold-tls/instance-*",
-        "sixfold-tls/router-*",
-    ],
-    relocate,
+    left_out: hosts::LEFT_OUT,
+    relocate: hosts::relocate,
     open,
 };
-
-const HOSTS: [(&str, &str); 3] =
-    [("host1", "10.0.0.1"), ("host2", "10.0.0.2"), ("host3", "10.0.0.3")];
-/// Has the directory in which the hosts were set up.
-const ORIGIN_FILE: &str = "origin";
-const PASSWORD: &str = "fixture-password";
-/// The certificates are valid from a year before the fixture was written for as long as their CA, which is ten years.
-const BACKDATED_SECONDS: i64 = 365 * 24 * 60 * 60;
-const VALID_FOR: &str = "--valid-for=3640d";
 
 /// The host service's routes. Those that change something get a body that is not JSON, or are left out if they take none.
 const HOST_ROUTES: [&str; 11] = [
@@ -59,89 +41,10 @@ const HOST_ROUTES: [&str; 11] = [
 const HOST_ROUTES_0_4: [&str; 3] =
     ["GET /host/domain/ca", "GET /host/jobs", "POST /host/domain/ca"];
 
-fn network() -> Option<Namespaces> {
-    Namespaces::new(&HOSTS)
-}
-
-/// Every process is killed when this is dropped.
-struct Installation<'a> {
-    build: &'a Build,
-    /// The release that sets it up.
-    release: Release,
-    dir: &'a Path,
-    network: Namespaces,
-}
-
-impl<'a> Installation<'a> {
-    fn new(build: &'a Build, release: Release, dir: &'a Path) -> Result<Installation<'a>> {
-        Ok(Installation { build, release, dir, network: network().context("network namespaces")? })
-    }
-
-    fn command(&self, host: &str, words: &str) -> Command {
-        let mut command = self.network.command(host, &self.build.0);
-        command.env_remove("SIXFOLD_SHIM").env("SIXFOLD_LOG_FILE_SIZE", "4MB");
-        command.args(words.split(' ')).current_dir(self.dir);
-        command
-    }
-
-    fn manage(&self, words: &str) -> Result<Value> {
-        let words = format!("{words} --json --config host1/etc/sixfold/agent.toml");
-        Ok(serde_json::from_str(&run(&mut self.command("host1", &words))?)?)
-    }
-
-    fn start(&self) -> Result<()> {
-        for (host, _) in HOSTS {
-            let mut services = self.command(host, &format!("services run --root {host}"));
-            services.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        }
-        eventually(|| {
-            let (nodes, hosts) = (self.manage("node list")?, self.manage("cluster hosts")?);
-            let up = list(&nodes["nodes"]).iter().filter(|node| node["state"] == "up");
-            ensure!(up.count() == 6 && list(&hosts["hosts"]).len() == 3, "{nodes} {hosts}");
-            Ok(())
-        })
-    }
-
-    /// Runs SQL through a cluster's writer endpoint on the last host.
-    fn sql(&self, port: u16, sql: &str) -> Result<String> {
-        let url = format!("postgresql://postgres:{PASSWORD}@10.0.0.3:{port}/postgres");
-        let mut psql = self.network.command("host1", pg_bin().join("psql"));
-        Ok(run(psql.args(["-XqAtc", sql, &url]))?.trim().to_owned())
-    }
-
-    fn logs(&self) -> String {
-        let script = "tail -n 6 host?/var/log/sixfold/*.log host?/var/lib/sixfold/agent/log/*";
-        let output = Command::new("sh").args(["-c", script]).current_dir(self.dir).output();
-        output
-            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-            .unwrap_or_default()
-    }
-
-    fn set_up(&self) -> Result<()> {
-        let clocks = Clocks::new()?.context("libfaketime")?;
-        clocks.set("setup", -BACKDATED_SECONDS)?;
-        for (host, _) in HOSTS {
-            let set_up = match host {
-                "host1" if self.release >= Release::V0_3 => {
-                    "init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --domain db.example.com"
-                }
-                "host1" => "init --hosts 10.0.0.1,10.0.0.2,10.0.0.3",
-                _ => "join host1/etc/sixfold/join.json",
-            };
-            for words in [
-                format!("{set_up} --no-start --root {host}"),
-                format!("cert renew {VALID_FOR} --dir {host}/etc/sixfold-tls"),
-                format!("cert renew {VALID_FOR} --dir {host}/etc/sixfold-tls/etcd"),
-            ] {
-                run(self.command(host, &words).envs(clocks.environment("setup")?))?;
-            }
-        }
-        Ok(())
-    }
-
+impl Installation<'_> {
     fn fill(&self) -> Result<()> {
         self.set_up()?;
-        self.start()?;
+        self.start(FIRST_HOSTS)?;
         std::fs::write(self.dir.join("password"), PASSWORD)?;
         let options = "--password-file password --set shared_buffers=16MB";
         self.manage(&format!(
@@ -156,7 +59,7 @@ impl<'a> Installation<'a> {
     }
 
     fn check(&self) -> Result<()> {
-        self.start()?;
+        self.start(FIRST_HOSTS)?;
         let summary = "select count(*), sum(n), current_setting('work_mem') from t";
         let found = eventually(|| self.sql(5432, summary))?;
         ensure!(found == "2000|2001000|7MB", "cluster main has {found}");
@@ -228,22 +131,6 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
-    /// Asks a service of the first host, as its administrator. Returns the status and the body.
-    fn request(&self, port: u16, route: &str) -> Result<(u16, String)> {
-        let credentials =
-            tls::Credentials::load(&self.dir.join("host1/etc/sixfold-tls/admin-host1"))?;
-        let agent = crate::security::agent(Some(&credentials));
-        let (method, path) = route.split_once(' ').context("a method and a path")?;
-        let url = format!("http://10.0.0.1:{port}{path}");
-        self.network.on("host1", || {
-            let mut response = match method {
-                "GET" => agent.get(url).call()?,
-                _ => agent.post(url).content_type("application/json").send("[")?,
-            };
-            Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
-        })?
-    }
-
     fn tour(&self) -> Result<Lines> {
         let mut seen = Lines::new();
         for command in ["cluster show main", "cluster hosts"] {
@@ -267,47 +154,19 @@ impl<'a> Installation<'a> {
     }
 }
 
-fn has_service_user() -> bool {
-    run(Command::new("id").arg("sixfold")).is_ok()
-}
-
 pub(super) fn can_write(release: Release) -> bool {
     release > Release::V0_2 || !has_service_user()
 }
 
 fn write(release: Release, dir: &Path) -> Result<()> {
     ensure!(can_write(release), "0.2.0 cannot start its nodes on a machine with a user `sixfold`");
-    std::fs::create_dir(dir)?;
-    open_to_everyone(dir)?;
-    std::fs::write(dir.join(ORIGIN_FILE), dir.to_string_lossy().as_bytes())?;
     let build = release.build()?;
-    let installation = Installation::new(&build, release, dir)?;
+    let installation = Installation::new(&build, release, dir, FIRST_HOSTS)?;
     installation.fill().with_context(|| installation.logs())
 }
 
-fn entries(dir: PathBuf) -> Result<Vec<PathBuf>> {
-    std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
-}
-
-fn relocate(dir: &Path) -> Result<()> {
-    let origin = std::fs::read_to_string(dir.join(ORIGIN_FILE))?;
-    for (host, _) in HOSTS {
-        for file in entries(dir.join(host).join("etc/sixfold"))? {
-            let text = std::fs::read_to_string(&file)?;
-            std::fs::write(file, text.replace(&origin, &dir.to_string_lossy()))?;
-        }
-    }
-    // Where that user exists, the services run as it, and `init` would have given it their files.
-    if has_service_user() {
-        let script = "chown -R sixfold: host?/var/lib/sixfold/[!a]* \
-                      host?/etc/sixfold-tls/{admin-api,control,node,etcd/etcd}-*";
-        run(Command::new("bash").args(["-c", script]).current_dir(dir))?;
-    }
-    Ok(())
-}
-
 fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Result<Lines> {
-    let installation = Installation::new(build, release, dir)?;
+    let installation = Installation::new(build, release, dir, FIRST_HOSTS)?;
     let tour = |()| expected.map_or_else(|| Ok(Lines::new()), |_| installation.tour());
     installation.check().and_then(tour).with_context(|| installation.logs())
 }

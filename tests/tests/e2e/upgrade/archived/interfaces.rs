@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tests::Stock;
 use tests::cluster::connect_to;
+use tests::cluster::systemd::eventually;
 use tests::hard::{column, directory_for_postgres};
 
 use super::super::dev::Dev;
@@ -77,6 +78,8 @@ const SQL_INTERFACE: &str = "
     from pg_proc where proname ~ '^(aurora|sixfold)_'
     union all select 'sql setting | ' || name from pg_settings where name ~ '^(rds|sixfold)\\.'
     union all select 'sql role | ' || rolname from pg_roles where rolname ~ '^rds_'";
+/// `pg_settings` leaves them out.
+const UNLISTED_SETTINGS: [&str; 3] = ["sixfold.allow_changes", "sixfold.follower", "sixfold.green"];
 
 /// The part of [`manage`] that 0.3.0 added.
 fn manage_0_3(tour: &mut Tour<'_>, volume: &str, expected: &Lines) -> Result<()> {
@@ -151,6 +154,41 @@ fn manage_0_4(tour: &mut Tour<'_>, volume: &str, expected: &Lines) -> Result<()>
     tour.run("cluster modify-instance main local-1 --set lock_timeout=77s")
 }
 
+/// The part of [`manage`] that 0.5.0 added. The fixture `policy` tours what needs an installation.
+fn manage_0_5(tour: &mut Tour<'_>, volume: &str, expected: &Lines) -> Result<()> {
+    let dev = tour.dev;
+    let (control, api) = (dev.address("addresses", "control")?, dev.address("addresses", "api")?);
+    tour.run("access-key create team --level operate --clusters shop-* --valid-for 30d")?;
+    tour.settle(expected, |tour| {
+        tour.run("audit")?;
+        tour.get("/targets", volume)?;
+        tour.request(&control, "POST /audit/search", "", "{}").map(drop)
+    })?;
+    for (address, route) in [
+        (&control, "POST /audit"),
+        (&control, "POST /claims/check"),
+        (&control, "POST /volumes/{id}/allow-writes"),
+        (&api, "GET /console/audit"),
+        (&api, "GET /console/installation"),
+        (&dev.http_address("writer")?, "POST /pooler/access"),
+    ] {
+        tour.request(address, route, "none", "[")?;
+    }
+    // What its lists have depends on the load.
+    let mut insight = dev.json("insight main")?;
+    for value in insight.as_object_mut().into_iter().flat_map(|fields| fields.values_mut()) {
+        value.as_array_mut().map(Vec::clear);
+    }
+    note(&mut tour.seen, "insight main", "", &insight);
+    let verified = dev.wait_for("verify-volume --all", "every page is verified", |_| true)?;
+    note(&mut tour.seen, "verify-volume --all", "", &verified);
+    for name in UNLISTED_SETTINGS {
+        dev.connect()?.batch_execute(&format!("show {name}"))?;
+        tour.seen.insert(format!("sql setting | {name}"));
+    }
+    tour.run("volume allow-writes main")
+}
+
 /// Tours a local cluster that has backup and the API.
 pub fn manage(tour: &mut Tour<'_>, release: Release, expected: &Lines) -> Result<()> {
     let dev = tour.dev;
@@ -179,6 +217,9 @@ pub fn manage(tour: &mut Tour<'_>, release: Release, expected: &Lines) -> Result
     if release >= Release::V0_4 {
         manage_0_4(tour, &volume, expected)?;
     }
+    if release >= Release::V0_5 {
+        manage_0_5(tour, &volume, expected)?;
+    }
     CHANGING_COMMANDS.into_iter().try_for_each(|command| tour.run(command))
 }
 
@@ -196,6 +237,16 @@ fn replicate_logically(tour: &mut Tour<'_>) -> Result<()> {
     }
     tour.dev.sixfold("cluster create shop --existing-volume --set wal_level=logical")?;
     tour.run("blue-green create shop")
+}
+
+/// The part of [`long_commands`] that 0.5.0 added. Only a volume that cannot be opened can be salvaged.
+fn check_salvage(tour: &mut Tour<'_>) -> Result<()> {
+    let lost = ["a1", "b1", "c1"];
+    for node in lost {
+        tour.dev.sixfold(&format!("dev kill {node}"))?;
+    }
+    eventually(|| tour.run("volume salvage main rescued --check"))?;
+    lost.into_iter().try_for_each(|node| tour.dev.sixfold(&format!("dev start {node}")).map(drop))
 }
 
 /// Tours the commands that copy a whole database.
@@ -222,6 +273,9 @@ pub fn long_commands(build: &Build, release: Release) -> Result<Lines> {
     }
     if release >= Release::V0_4 {
         replicate_logically(&mut tour)?;
+    }
+    if release >= Release::V0_5 {
+        check_salvage(&mut tour)?;
     }
     dev.sixfold("dev kill control")?;
     tour.run("control recover --dry-run")?;

@@ -5,9 +5,12 @@
 
 mod blue_green;
 mod global;
+mod hosts;
 mod installation;
 mod interfaces;
 mod mariadb;
+mod mysql;
+mod policy;
 mod postgresql;
 mod rds;
 
@@ -57,12 +60,15 @@ struct Opening<'a> {
     expected: Option<&'a Lines>,
 }
 
-const FIXTURES: [Fixture; 5] = [
+const FIXTURES: [Fixture; 8] = [
     postgresql::FIXTURE,
     mariadb::FIXTURE,
     global::FIXTURE,
     installation::FIXTURE,
     blue_green::FIXTURE,
+    mysql::FIXTURE_8_4,
+    mysql::FIXTURE_9_7,
+    policy::FIXTURE,
 ];
 
 fn fixtures_of(release: Release) -> impl Iterator<Item = Fixture> {
@@ -74,11 +80,21 @@ impl Fixture {
         release.file(&format!("{}.tar.zst", self.name))
     }
 
+    fn write_archive(&self, release: Release, archive: &str) -> Result<()> {
+        let scratch = scratch()?;
+        (self.write)(release, &scratch.path().join(MEMBER))?;
+        archive::pack(archive, scratch.path(), &[MEMBER], self.left_out)
+    }
+
     fn open_archive(&self, opening: &Opening<'_>) -> Result<Lines> {
-        let scratch = archive::unpack(&self.archive(opening.release), MEMBER)?;
+        self.open_archive_at(opening, &self.archive(opening.release))
+    }
+
+    fn open_archive_at(&self, opening: &Opening<'_>, archive: &str) -> Result<Lines> {
+        let scratch = archive::unpack(archive, MEMBER)?;
         let dir = scratch.path().join(MEMBER);
         (self.relocate)(&dir)?;
-        (self.open)(opening, &dir).with_context(|| self.archive(opening.release))
+        (self.open)(opening, &dir).with_context(|| archive.to_owned())
     }
 
     /// Checks a release's data, and the outputs of that release and of earlier ones.
@@ -99,9 +115,7 @@ impl Fixture {
     }
 
     fn regenerate(&self, release: Release) -> Result<()> {
-        let scratch = scratch()?;
-        (self.write)(release, &scratch.path().join(MEMBER))?;
-        archive::pack(&self.archive(release), scratch.path(), &[MEMBER], self.left_out)?;
+        self.write_archive(release, &self.archive(release))?;
         let opening = Opening { build: &release.build()?, release, expected: Some(&Lines::new()) };
         record(release, self.name, || self.open_archive(&opening))
     }
@@ -242,9 +256,50 @@ fn with_release_what_it_has_just_written_opens_in_place() -> Result<()> {
 mod full {
     use super::*;
 
+    /// Writes an archive as the next release will, and tours it.
+    fn check_next(fixture: &Fixture) -> Result<()> {
+        if !(fixture.can_run)(Release::NEXT) {
+            return Ok(());
+        }
+        let (scratch, release) = (scratch()?, Release::NEXT);
+        let archive = scratch.path().join("archive").to_string_lossy().into_owned();
+        fixture.write_archive(release, &archive)?;
+        let released = released_lines(fixture.since.., fixture.name)?;
+        let opening = Opening { build: &Build::current(), release, expected: Some(&released) };
+        outputs::compare(&released, &fixture.open_archive_at(&opening, &archive)?)
+    }
+
+    #[test]
+    fn the_next_releases_archive_of_postgresql_opens_whole() -> Result<()> {
+        check_next(&postgresql::FIXTURE)
+    }
+
+    #[test]
+    fn the_next_releases_archive_of_deployments_opens_whole() -> Result<()> {
+        check_next(&blue_green::FIXTURE)
+    }
+
+    #[test]
+    fn the_next_releases_archives_of_mysql_open_whole() -> Result<()> {
+        [mysql::FIXTURE_8_4, mysql::FIXTURE_9_7].iter().try_for_each(check_next)
+    }
+
+    #[test]
+    fn the_next_releases_archive_of_a_policy_opens_whole() -> Result<()> {
+        check_next(&policy::FIXTURE)
+    }
+
+    #[test]
+    fn the_next_releases_command_line_can_be_listed() -> Result<()> {
+        let unlisted = command_line::unlisted(Release::NEXT);
+        let lines = command_line::describe(&Build::current(), unlisted)?;
+        anyhow::ensure!(lines.contains("\nrun access grant --level=read\n"), "{lines}");
+        Ok(())
+    }
+
     #[test]
     fn import_export_upgrade_rewind_and_drills_keep_their_json() -> Result<()> {
-        let seen = interfaces::long_commands(&Build::current(), Release::LAST)?;
+        let seen = interfaces::long_commands(&Build::current(), Release::NEXT)?;
         outputs::compare(&released_lines(.., "long-commands")?, &seen)
     }
 

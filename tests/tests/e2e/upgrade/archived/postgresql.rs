@@ -1,6 +1,7 @@
 //! A local cluster of PostgreSQL 18 with a backup, a snapshot, and a clone that has changes of its own.
 //!
 //! From 0.3.0 on it also has a WAL record that is stored in pieces, a replication slot, and resources of the RDS API.
+//! From 0.5.0 on, its backup has the cluster's settings and the audit trail.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use tests::hard::{same, value};
 
 use super::super::dev::Dev;
 use super::super::outputs::{self, Lines, Tour};
-use super::super::{Build, Cluster as _, Release, data};
+use super::super::{Build, Cluster as _, Release, data, list};
 use super::{DEV_LEFT_OUT, Fixture, Opening, interfaces, rds, relocate_dev};
 
 pub(super) const FIXTURE: Fixture = Fixture {
@@ -70,6 +71,20 @@ fn check_0_3(dev: &Dev) -> Result<()> {
     rds::check_resources(dev)
 }
 
+fn backup_url(dir: &Path) -> String {
+    format!("file://{}", dir.join("backup").display())
+}
+
+/// Whether the backup has the settings and the audit trail, which the control plane uploads by itself.
+fn check_0_5(dev: &Dev, dir: &Path) -> Result<()> {
+    let from = backup_url(dir);
+    let trail = dev.json(&format!("audit retention --from {from}"))?;
+    ensure!(!list(&trail["entries"]).is_empty(), "the change of retention is not in {trail}");
+    let plan = dev.json(&format!("restore-all --dry-run --only main --from {from}"))?;
+    ensure!(list(&plan["clusters"]).len() == 1, "{plan}");
+    Ok(())
+}
+
 fn write(release: Release, dir: &Path) -> Result<()> {
     let mut arguments = vec!["--pg-version", "18", "--group-size", "8MB", "--set", data::SETTING];
     if release >= Release::V0_3 {
@@ -85,6 +100,9 @@ fn write(release: Release, dir: &Path) -> Result<()> {
     mark(&mut client, "before the clone")?;
     if release >= Release::V0_3 {
         write_0_3(&dev, dir, &mut client)?;
+    }
+    if release >= Release::V0_5 {
+        eventually(|| check_0_5(&dev, dir))?;
     }
     dev.sixfold("volume clone main cloned")?;
     let port = free_port_pair()?;
@@ -108,6 +126,12 @@ fn open(&Opening { build, release, expected }: &Opening<'_>, dir: &Path) -> Resu
     }
     data::check_cluster(&dev)?;
     let mut tour = Tour::new(&dev)?;
+    if release >= Release::V0_5 {
+        check_0_5(&dev, dir)?;
+        for command in ["audit --from", "restore-all --dry-run --only main --from"] {
+            tour.run_as(command, &format!("{command} {}", backup_url(dir)))?;
+        }
+    }
     tour.run("restore --name restored --snapshot monday")?;
     let mut copies = vec![
         ("restored", "before the snapshot"),
