@@ -17,7 +17,8 @@ from typing import Any
 
 Json = dict[str, Any]
 
-FORMAT_VERSION = 57
+# Those of Rust 1.95, which the releases up to 0.4 pin, and of Rust 1.100.
+FORMAT_VERSIONS = (57, 61)
 STD = {"core", "alloc", "std"}
 PRELUDE = {"Box", "Clone", "Copy", "Default", "Eq", "From", "Into", "Option", "Ord", "PartialEq", "PartialOrd"}
 PRELUDE |= {"Send", "String", "Sync", "Vec"}
@@ -72,8 +73,8 @@ class Crate:
     """One crate's items, and the public paths that lead to them."""
 
     def __init__(self, document: Json) -> None:
-        if document["format_version"] != FORMAT_VERSION:
-            sys.exit(f"rustdoc's JSON has format {document['format_version']}, and this script reads {FORMAT_VERSION}")
+        if document["format_version"] not in FORMAT_VERSIONS:
+            sys.exit(f"rustdoc's JSON has format {document['format_version']}, and this script reads {FORMAT_VERSIONS}")
         self.index: Json = document["index"]
         self.definitions: Json = document["paths"]
         root = self.item(document["root"])

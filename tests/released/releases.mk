@@ -49,7 +49,7 @@ test-upgrade: install-suites released
 upgrade-fixtures: install-suites released
 	SIXFOLD_REGENERATE=$(or $(ARGS),all) $(WITH_RELEASE) $(if $(FIRST_RELEASE),upgrade::regenerate_0_1) $(if $(LATER_RELEASES),upgrade::regenerate_later)
 
-# Pins the last release's Rust items. rustdoc's JSON is unstable; pin_api.py reads that of Rust 1.95, which the releases up to 0.4 pin.
+# Pins the last release's Rust items. rustdoc's JSON is unstable, so pin_api.py lists the formats that it reads.
 released-api: last-release
 	cd "$(RELEASE_SOURCE)" && RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --cap-lints allow' \
 	  $(CARGO) doc --locked --no-deps --lib --target-dir target/api --workspace \
