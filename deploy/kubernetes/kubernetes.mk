@@ -22,7 +22,7 @@ test-kubernetes: install install-mariadb install-kubernetes install-image-tools 
 	$(WITH_RELEASE) kubernetes::full::$(ARGS)
 
 bench-kubernetes: install install-kubernetes install-image-tools image-files
-	$(call run,kubernetes) target/release $(ARGS)
+	$(call run,kubernetes) "$(TARGET_DIR)/$(PROFILE)" $(ARGS)
 
 lint ci-tools: lint-kubernetes-shell
 lint-kubernetes-shell: install-shellcheck
