@@ -134,7 +134,15 @@ fn at(line: usize, command: &str) -> String {
 fn the_page_on_local_clusters_shows_what_its_commands_print() -> Result<()> {
     let (root, page) = (repository()?, Path::new(JOURNEY));
     ensure!(pages(&root)?.iter().any(|found| found == page), "{JOURNEY} has no transcript");
-    run_pages(&root, &[page])
+    // `dev up` says that it deletes these, but they are other programs' and have no place on a page.
+    let name = format!("sixfold-{:08x}.loading", std::process::id());
+    let left_over = ["/tmp", "/var/tmp"].map(|parent| Path::new(parent).join(&name));
+    left_over.iter().try_for_each(fs::create_dir_all)?;
+    let outcome = run_pages(&root, &[page]);
+    for dir in left_over {
+        fs::remove_dir(dir).ok();
+    }
+    outcome
 }
 
 /// The other pages are dealt out to several tests, since one test has only twelve minutes.

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Stdio};
 use std::sync::mpsc::{self, Receiver};
@@ -27,6 +28,8 @@ const ENVIRONMENT: [(&str, &str); 5] = [
     ("AWS_PAGER", ""),
     ("SIXFOLD_LOG_FILE_SIZE", "4MB"),
 ];
+/// The beginnings of lines that other programs cause. The session's commands have no work directories in `/var/tmp`.
+const ON_BUSY_MACHINES: [&str; 2] = ["still waiting for ", "deleted /var/tmp/sixfold-"];
 /// `dev up` stays in the foreground, so it is left running once it is ready, as if in another terminal.
 const FUNCTIONS: &str = r#"
 until_ready() {
@@ -53,6 +56,8 @@ pub struct Session {
     home: TempDir,
     /// A file for each command, and one for its output.
     files: TempDir,
+    /// Its `TMPDIR`, since `dev up` reports what other programs have left in the machine's.
+    temporary: TempDir,
 }
 
 /// A command that has ended.
@@ -76,6 +81,8 @@ impl Session {
         // A short name, or the instances would move to /var/tmp.
         let home = tempfile::Builder::new().prefix("sixfold-").tempdir()?;
         open_to_everyone(home.path())?;
+        let temporary = tempfile::tempdir()?;
+        fs::set_permissions(&temporary, fs::Permissions::from_mode(0o1777))?;
         let Some(network) = Namespaces::new(&[(HOST, "10.0.0.1")]) else { return Ok(None) };
         let path = std::env::var("PATH")?;
         let path = format!("{}:{}:{path}", programs().display(), pg_bin().display());
@@ -85,7 +92,7 @@ impl Session {
         let mut bash = network.command(HOST, "unshare");
         bash.args(["--uts", "sh", "-c", "hostname localhost && exec bash"]);
         bash.current_dir(home.path()).env_clear().envs(inherited).envs(ENVIRONMENT);
-        bash.env("PATH", path).env("HOME", home.path());
+        bash.env("PATH", path).env("HOME", home.path()).env("TMPDIR", temporary.path());
         let mut bash = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut input = bash.stdin.take().context("piped")?;
         input.write_all(FUNCTIONS.as_bytes())?;
@@ -95,7 +102,15 @@ impl Session {
             output.lines().map_while(Result::ok).try_for_each(|status| sender.send(status))
         });
         let files = tempfile::tempdir()?;
-        Ok(Some(Session { input, statuses, commands_run: 0, _network: network, home, files }))
+        Ok(Some(Session {
+            input,
+            statuses,
+            commands_run: 0,
+            _network: network,
+            home,
+            files,
+            temporary,
+        }))
     }
 
     /// Runs a command without input. Variables that it sets stay set.
@@ -136,11 +151,13 @@ impl Session {
         let home = self.home.path().canonicalize()?.display().to_string();
         let mut text = output.replace(&format!("file://{home}"), "file:///home/user");
         text = text.replace(&home, ".");
+        text = text.replace(&self.temporary.path().canonicalize()?.display().to_string(), "/tmp");
         text = text.replace(&programs().display().to_string(), "/usr/bin");
         for tool in fs::read_dir(tools_dir()).into_iter().flatten().flatten() {
             text = text.replace(&format!("{}/", tool.path().display()), "/");
         }
-        let lines = text.trim_end().lines().filter(|line| !line.starts_with("still waiting for "));
+        let is_shown = |line: &&str| !ON_BUSY_MACHINES.iter().any(|start| line.starts_with(start));
+        let lines = text.trim_end().lines().filter(is_shown);
         Ok(lines.map(|line| line.trim_end().to_owned()).collect())
     }
 }
