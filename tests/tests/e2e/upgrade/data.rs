@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use postgres::Client;
 use tests::hard::value;
 
-use super::{Cluster, NODES, list};
+use super::{Cluster, NODES, list, refused};
 
 /// What the writer must be started with.
 pub const SETTING: &str = "max_prepared_transactions=2";
@@ -88,7 +88,7 @@ pub fn check(cluster: &impl Cluster, client: &mut Client) -> Result<()> {
 /// The same without its database.
 pub fn check_cluster(cluster: &impl Cluster) -> Result<()> {
     ensure!(cluster.json("volume show spare")?["volume"]["limit_bytes"] == 64 << 20);
-    ensure!(cluster.sixfold("volume show deleted").is_err(), "a deleted volume is back");
+    refused(cluster.sixfold("volume show deleted"), "volume deleted does not exist")?;
     check_nodes(cluster)
 }
 

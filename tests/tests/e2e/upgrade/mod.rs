@@ -143,6 +143,13 @@ fn run(command: &mut Command) -> Result<String> {
     Ok(out)
 }
 
+/// Checks that something has failed for this reason. Any failure would also be that of a server which is down.
+fn refused<T>(outcome: Result<T>, reason: &str) -> Result<()> {
+    let error = outcome.err().with_context(|| format!("it succeeded in spite of `{reason}`"))?;
+    ensure!(format!("{error:#}").contains(reason), "expected `{reason}`, not: {error:#}");
+    Ok(())
+}
+
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

@@ -9,7 +9,7 @@ use tests::cluster::systemd::eventually;
 use tests::cluster::{PATIENCE, signal, wait_for_exit};
 
 use super::dev::Dev;
-use super::{Build, Cluster as _, Release, list, scratch};
+use super::{Build, Cluster as _, Release, list, refused, scratch};
 
 /// A local cluster trusts every client, so the role has a rule of its own.
 const DECLARATION: &str = r#"
@@ -42,6 +42,10 @@ pub fn ask(dev: &Dev, password: &str, sql: &str) -> Result<String> {
     first.context("a row")
 }
 
+pub fn refuses(dev: &Dev, password: &str) -> Result<()> {
+    refused(ask(dev, password, "select 1"), "authentication failed")
+}
+
 /// Stops the agent's router, and runs another build with the same arguments.
 fn replace_router(dev: &Dev, build: &Build, dir: &Path) -> Result<Child> {
     let status = dev.json("status")?;
@@ -59,8 +63,7 @@ fn wait_for_login(dev: &Dev, right: &str, wrong: &str) -> Result<()> {
         ensure!(ask(dev, right, "select pg_is_in_recovery()")? == "f", "it leads to a replica");
         Ok(())
     })?;
-    ensure!(ask(dev, wrong, "select 1").is_err(), "a wrong password is accepted");
-    Ok(())
+    refuses(dev, wrong)
 }
 
 fn check_logins(dev: &Dev) -> Result<()> {

@@ -12,7 +12,7 @@ use tests::cluster::systemd::eventually;
 
 use super::super::dev::Dev;
 use super::super::outputs::{Lines, Tour, note};
-use super::super::{Build, Cluster as _, Release, data, list, pooler};
+use super::super::{Build, Cluster as _, Release, data, list, pooler, refused};
 use super::rds::Api;
 use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 
@@ -74,7 +74,7 @@ fn switch_back(tour: &mut Tour<'_>) -> Result<()> {
     let dev = tour.dev;
     redirect(dev, "shop-old1", "shop")?;
     eventually(|| dev.endpoint("shop", "writer")?.sql("select 1"))?;
-    ensure!(add_row(dev, "shop-old1").is_err(), "old blue takes commits");
+    refused(add_row(dev, "shop-old1"), "read-only transaction")?;
     ensure!(add_row(dev, "shop")? == "1002");
     tour.run("blue-green show shop")?;
     tour.run("blue-green switch-back shop --reversible")?;
@@ -112,8 +112,7 @@ fn check_pooled(dev: &Dev, expected: &str) -> Result<()> {
     let sql = "select concat_ws(' ', count(*), current_setting('work_mem'), current_setting('lock_timeout')) from t";
     let found = eventually(|| pooler::ask(dev, PASSWORD, sql))?;
     ensure!(found == expected, "the pooled endpoint has {found}, not {expected}");
-    ensure!(pooler::ask(dev, "wrong", sql).is_err(), "the declared rule is gone");
-    Ok(())
+    pooler::refuses(dev, "wrong")
 }
 
 /// A follower's subscription has its source's address, which differs in each run of a fixture.

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use tests::tools::pg_bin;
 
 use super::super::outputs::{Lines, note, note_metrics};
-use super::super::{Build, Release, list, run};
+use super::super::{Build, Release, list, refused, run};
 use super::hosts::{self, FIRST_HOSTS, Installation, PASSWORD, has_service_user};
 use super::{Fixture, Opening};
 use crate::mysql::harness::eventually;
@@ -114,14 +114,15 @@ impl Installation<'_> {
         fetch("old.crt")?;
         let warns = doctor()?.contains("can sign for any IP address");
         ensure!(warns == (self.release == Release::V0_3));
-        ensure!(step("host1", "switch").is_err());
+        refused(step("host1", "switch"), "there is no new CA")?;
         step("host1", "prepare")?;
         fetch("both.crt")?;
-        ensure!(step("host2", "finish").is_err() && doctor()?.contains("rotate-ca switch"));
+        refused(step("host2", "finish"), "the old CA still signs")?;
+        ensure!(doctor()?.contains("rotate-ca switch"));
         connects("old.crt").and(connects("both.crt"))?;
         step("host2", "switch")?;
         connects("both.crt")?;
-        ensure!(connects("old.crt").is_err(), "the old CA still signs");
+        refused(connects("old.crt"), "certificate verify failed")?;
         step("host3", "finish")?;
         fetch("new.crt")?;
         connects("new.crt")?;

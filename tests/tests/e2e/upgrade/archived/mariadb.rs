@@ -11,6 +11,7 @@ use tests::cluster::free_port_pair;
 use super::super::dev::{Dev, edit_saved};
 use super::super::outputs::{Lines, Tour};
 use super::super::{Build, Cluster as _, Release, data};
+use super::mysql::compare_rows;
 use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
 use crate::mysql::harness::{connect, value};
 use crate::mysql::tools::server;
@@ -98,11 +99,7 @@ fn check(port: u16) -> Result<()> {
     let mut session = connect(port)?;
     for index in ["PRIMARY", "note"] {
         let rows = format!("SELECT id, note FROM shop.orders FORCE INDEX ({index})");
-        let differing = format!(
-            "SELECT (SELECT COUNT(*) FROM ({rows} EXCEPT {EXPECTED}) extra)
-                  + (SELECT COUNT(*) FROM ({EXPECTED} EXCEPT {rows}) lost)"
-        );
-        ensure!(value(&mut session, &differing)? == "0", "rows differ in index {index}");
+        compare_rows(&mut session, &rows, EXPECTED)?;
     }
     Ok(session.query("INSERT INTO shop.orders VALUES (0, 'new')").map(drop)?)
 }

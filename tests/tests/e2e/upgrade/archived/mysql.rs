@@ -9,7 +9,7 @@ use super::super::dev::Dev;
 use super::super::outputs::{Lines, Tour};
 use super::super::{Cluster as _, Release, data};
 use super::{DEV_LEFT_OUT, Fixture, Opening, relocate_dev};
-use crate::mysql::harness::{connect, eventually, numbers, value};
+use crate::mysql::harness::{Session, connect, eventually, numbers, value};
 
 pub(super) const FIXTURE_8_4: Fixture = Fixture {
     name: "mysql-8.4",
@@ -61,6 +61,17 @@ fn write(release: Release, dir: &Path, series: &str) -> Result<()> {
     dev.crash()
 }
 
+/// Checks that two queries return the same rows.
+pub(super) fn compare_rows(session: &mut Session, rows: &str, expected: &str) -> Result<()> {
+    let differing = format!(
+        "SELECT (SELECT COUNT(*) FROM ({rows} EXCEPT {expected}) extra)
+              + (SELECT COUNT(*) FROM ({expected} EXCEPT {rows}) lost)"
+    );
+    let count = value(session, &differing)?;
+    ensure!(count == "0", "{count} rows differ in {rows}");
+    Ok(())
+}
+
 fn check(port: u16) -> Result<()> {
     let mut session = connect(port)?;
     let expected = format!(
@@ -72,11 +83,7 @@ fn check(port: u16) -> Result<()> {
         let rows = format!(
             "(SELECT id, parcels, note FROM shop.ORDERS FORCE INDEX ({index}) WHERE id > 0 AND note > '')"
         );
-        let differing = format!(
-            "SELECT (SELECT COUNT(*) FROM ({rows} EXCEPT {expected}) extra)
-                  + (SELECT COUNT(*) FROM ({expected} EXCEPT {rows}) lost)"
-        );
-        ensure!(value(&mut session, &differing)? == "0", "rows differ in index {index}");
+        compare_rows(&mut session, &rows, &expected)?;
     }
     ensure!(value(&mut session, "SELECT @@partial_revokes")? == "1", "partial_revokes is off");
     session.query("INSERT INTO shop.orders (note) VALUES ('new')")?;

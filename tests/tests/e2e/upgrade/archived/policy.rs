@@ -10,7 +10,7 @@ use serde_json::Value;
 use tests::tools::pg_bin;
 
 use super::super::outputs::{Lines, note};
-use super::super::{Release, list, run};
+use super::super::{Release, list, refused, run};
 use super::hosts::{self, FIRST_HOSTS, Hosts, Installation, PASSWORD};
 use super::{Fixture, Opening};
 use crate::mysql::harness::eventually;
@@ -97,9 +97,7 @@ fn check_logins(hosts: &Installation<'_>) -> Result<()> {
         run(hosts.network.command("host4", pg_bin().join("psql")).args(["-Xc", "select", &url]))
     };
     eventually(|| log_in("web"))?;
-    let refusal = log_in("banned").err().context("the shared rules are gone")?;
-    ensure!(refusal.to_string().contains("pg_hba.conf rejects"), "{refusal}");
-    Ok(())
+    refused(log_in("banned"), "pg_hba.conf rejects")
 }
 
 fn check_access(hosts: &Installation<'_>) -> Result<()> {
@@ -107,9 +105,8 @@ fn check_access(hosts: &Installation<'_>) -> Result<()> {
         run(&mut hosts.command("host4", &format!("{words} --tls people/user-{person}")))
     };
     eventually(|| run_as("reader", "cluster show shop"))?;
-    ensure!(run_as("reader", "cluster stop shop").is_err(), "the identity has lost its level");
-    let refusal = run_as("leaver", "cluster show shop").err().context("the revocation is gone")?;
-    ensure!(refusal.to_string().contains("revoked"), "{refusal}");
+    refused(run_as("reader", "cluster stop shop"), "needs the level `operate`")?;
+    refused(run_as("leaver", "cluster show shop"), "revoked")?;
     let keys = hosts.manage("access-key list")?;
     let [key] = list(&keys["access_keys"]) else { anyhow::bail!("not one key: {keys}") };
     ensure!(key["level"] == "operate" && key["clusters"][0] == "shop-*", "{key}");
