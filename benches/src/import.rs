@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::arguments::Files;
@@ -43,7 +44,7 @@ pub struct Arguments {
     files: Files,
 }
 
-/// The command that follows the WAL; killed when dropped.
+/// The command that follows the WAL; stopped when dropped.
 pub struct Follower(Child);
 
 impl Follower {
@@ -75,7 +76,10 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok();
+        // If it were killed, it would leave its work directory behind.
+        if kill_process(Pid::from_child(&self.0), Signal::TERM).is_ok() {
+            self.0.wait().ok();
+        }
     }
 }
 
