@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use pgwire::routed::{
     AT_BOUNDARY_SECONDS, INSIDE_MESSAGE_SECONDS, NOTE_BYTES, Note, Preamble, socket_name,
 };
-use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_timeout};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
     RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recv, send, sendmsg,
 };
@@ -167,8 +167,8 @@ impl Handed {
 
     /// Takes what the server has said by the socket's send timeout.
     fn look_at(&mut self, client: &std::net::TcpStream) {
-        let seconds =
-            socket_timeout(client, Timeout::Send).map(|time| time.map(|time| time.as_secs()));
+        // rustix's function asks for a newer option, and panics at what qemu-user answers.
+        let seconds = client.write_timeout().map(|time| time.map(|time| time.as_secs()));
         self.is_boundary &=
             seconds.is_ok_and(|seconds| seconds != Some(INSIDE_MESSAGE_SECONDS.into()));
     }

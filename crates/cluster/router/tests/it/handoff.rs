@@ -5,9 +5,10 @@ use std::mem::MaybeUninit;
 use std::net::{TcpListener, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
+use std::time::Duration;
 
 use pgwire::messages::fatal;
-use pgwire::routed::{COMMIT, Note, PREAMBLE_BYTES, Preamble, socket_name};
+use pgwire::routed::{COMMIT, INSIDE_MESSAGE_SECONDS, Note, PREAMBLE_BYTES, Preamble, socket_name};
 use registry::ServerAt;
 use router::{Protocol, Router, RouterOptions};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
@@ -108,6 +109,12 @@ fn a_handed_session_ends_with_one_error_where_a_message_may_begin() {
             client.end();
         }
     }
+    // The socket's send timeout says the same as a note.
+    let (mut client, socket, line) = setup.handed();
+    let inside = Duration::from_secs(INSIDE_MESSAGE_SECONDS.into());
+    socket.0.set_write_timeout(Some(inside)).expect("set");
+    drop((socket, line));
+    client.end();
     // The former writer still holds the socket.
     let (mut client, mut socket, _line) = setup.handed();
     let other = Server::start(2);
