@@ -10,7 +10,7 @@ use tests::cluster::PATIENCE;
 use tests::rounds;
 
 use super::hosts::{ETCD_PREFIX, Hosts};
-use super::{Build, Cluster as _, scratch};
+use super::{Build, Cluster as _, refused, scratch};
 
 const VOLUME: &str = "00000000000000000000000000000007";
 /// 128 TiB in groups of 10 GiB.
@@ -180,7 +180,8 @@ fn with_release_0_1_a_control_process_shares_a_small_store_and_never_leads_a_spl
                 let refuses = std::fs::read_to_string(&log)?.contains("sixfold-control-2");
                 refuses.then_some(()).with_context(|| hosts.logs())
             })?;
-            ensure!(client(&hosts, "control-a").volumes().is_err(), "the release leads");
+            let listed = client(&hosts, "control-a").volumes().map_err(anyhow::Error::from);
+            refused(listed, "no control process leads")?;
             hosts.stop("control-a")?;
             hosts.start(&current, "control-a")?;
         }

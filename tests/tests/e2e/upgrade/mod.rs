@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::Value;
+use tests::checks::refusal::refused;
 use tests::cluster::{PATIENCE, open_to_everyone, sixfold_binary, wait_for_exit};
 
 pub(crate) use release::Release;
@@ -141,13 +142,6 @@ fn run(command: &mut Command) -> Result<String> {
     let (out, err) = (std::io::read_to_string(out)?, std::io::read_to_string(err)?);
     ensure!(status.success(), "{command:?}: {status}: {out}{err}");
     Ok(out)
-}
-
-/// Checks that something has failed for this reason. Any failure would also be that of a server which is down.
-fn refused<T>(outcome: Result<T>, reason: &str) -> Result<()> {
-    let error = outcome.err().with_context(|| format!("it succeeded in spite of `{reason}`"))?;
-    ensure!(format!("{error:#}").contains(reason), "expected `{reason}`, not: {error:#}");
-    Ok(())
 }
 
 fn list(value: &Value) -> &[Value] {
