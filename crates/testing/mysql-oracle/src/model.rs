@@ -208,17 +208,32 @@ impl Model {
         let unsupported = |what: &str| Error::Unsupported(what.to_owned());
         let (checkpoint, file) = newest.ok_or_else(|| unsupported("a start without a log"))?;
         let first_lsn = u64::from_be_bytes(*file[8..].first_chunk().expect("it has a header"));
+        let recovery = || unsupported("a recovery from the server's own log");
         let blocks = file[HEADER_BYTES..].chunks(BLOCK_BYTES);
-        let (mut tail, mut end) = (Tail::new(checkpoint), checkpoint);
+        let mut blocks =
+            blocks.skip((checkpoint.lsn() - first_lsn) as usize / BLOCK_BYTES).peekable();
+        let start = blocks.peek().map_or(Some(checkpoint), |block| start_before(checkpoint, block));
+        let start = start.ok_or_else(recovery)?;
+        let (mut tail, mut end) = (Tail::new(start), start);
         self.volume.lsn = self.volume.lsn.max(checkpoint.lsn());
-        for block in blocks.skip((checkpoint.lsn() - first_lsn) as usize / BLOCK_BYTES) {
+        for block in blocks {
             let mut extended = tail.clone();
-            let Ok(accepted) = extended.accept(FILE_HEADER_BYTES, block) else { break };
-            if Records::new(&accepted.bytes).any(|record| !matches!(record, Ok(Record::Counter(_))))
-            {
-                return Err(unsupported("a recovery from the server's own log"));
+            let accepted = match extended.accept(FILE_HEADER_BYTES, block) {
+                // The log ends at a block that does not continue it.
+                Err(Error::Write { .. }) => break,
+                accepted => accepted?,
+            };
+            for mtr in Mtrs::new(accepted.start, &accepted.bytes) {
+                let mtr = mtr?;
+                if mtr.end <= checkpoint {
+                    continue;
+                }
+                if !Records::new(mtr.records).all(|record| matches!(record, Ok(Record::Counter(_))))
+                {
+                    return Err(recovery());
+                }
+                self.apply(mtr)?;
             }
-            Mtrs::new(accepted.start, &accepted.bytes).try_for_each(|mtr| self.apply(mtr?))?;
             (tail, end) = (extended, accepted.start.plus(accepted.bytes.len()));
             if is_blank(block) {
                 break;
@@ -255,4 +270,19 @@ impl Model {
         }
         Ok(())
     }
+}
+
+/// Where to begin reading the block that holds a checkpoint. A busy server's checkpoint may lie inside a mini-transaction,
+/// so this is the block's first one. `None` if the checkpoint is inside one that began in an earlier block.
+fn start_before(checkpoint: Position, block: &[u8]) -> Option<Position> {
+    const USED_AT: usize = 4;
+    const FIRST_MTR_AT: usize = 6;
+    let field = |at: usize| u64::from(u16::from_be_bytes([block[at], block[at + 1]]));
+    let within = checkpoint.lsn() % BLOCK_BYTES as u64;
+    if (1..=within).contains(&field(FIRST_MTR_AT)) {
+        return Some(Position::of_lsn(checkpoint.lsn() - within + field(FIRST_MTR_AT)));
+    }
+    let read = Tail::new(checkpoint).accept(FILE_HEADER_BYTES, block);
+    let log_ends_here = field(USED_AT) <= within || matches!(read, Err(Error::Write { .. }));
+    log_ends_here.then_some(checkpoint)
 }
