@@ -10,4 +10,4 @@ mod full;
 mod reconcile;
 mod without_nodes;
 
-use tests::checks::refusal::refused;
+use tests::checks::refusal::script_refused as refused;
